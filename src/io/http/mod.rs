@@ -7,6 +7,7 @@ mod body;
 mod header_cache;
 mod request;
 mod response;
+mod status;
 mod uri;
 
 pub use body::{ChunkedDecoder, Decoded};
@@ -16,7 +17,8 @@ pub use request::{
     content_length, fields, is_head_request, list, media_type, parse_head, says_type,
 };
 pub use response::{
-    CALENDAR_END_S, CONTINUE, Connection, HttpDate, NO_CACHE, NO_STORE, ResponseHead, Status,
-    push_line, push_number, push_signed, write_ok_json, write_ok_octets, write_ok_with,
+    CALENDAR_END_S, CONTINUE, Connection, HttpDate, NO_CACHE, NO_STORE, ResponseHead, push_line,
+    push_number, push_signed, write_ok_json, write_ok_octets, write_ok_with,
 };
+pub use status::Status;
 pub use uri::{BadEscape, Query, is_loopback, local_port, percent_decode};

@@ -9,7 +9,7 @@ use std::borrow::Cow;
 use std::mem::MaybeUninit;
 use std::num::NonZeroU16;
 
-use super::response::Status;
+use super::status::Status;
 use super::uri::local_port;
 
 /// The most header fields a head may have, whatever the limits say.

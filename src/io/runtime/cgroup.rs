@@ -6,8 +6,6 @@
 
 use std::path::{Path, PathBuf};
 
-use super::process::Throttling;
-
 /// Reads a whole small file; `None` if that fails.
 pub(super) type Files<'a> = &'a dyn Fn(&Path) -> Option<String>;
 
@@ -70,6 +68,15 @@ pub(super) fn memory_stat_path(files: Files<'_>) -> Option<PathBuf> {
     };
     let mut directories = directories(files, Version::V2, "memory").into_iter();
     Some(directories.find(has_limit)?.join("memory.stat"))
+}
+
+/// How often a CPU quota has stopped the container since its cgroup was made.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Throttling {
+    /// Periods in which the quota was used up.
+    pub periods: u64,
+    /// How long it was stopped in all.
+    pub stopped_us: u64,
 }
 
 /// How the quota of the nearest cgroup that has one has throttled this process.

@@ -53,6 +53,7 @@ use self::fallback as backend;
 use self::glommio as backend;
 
 pub use self::alarm::Alarm;
+pub use self::cgroup::Throttling;
 pub use self::clocks::{
     BootNs, ClusterClock, boot_id, boot_ms, corrected_wall_micros, set_median_wall, wall_skew_ms,
     wall_time,
@@ -71,8 +72,8 @@ pub use self::orphans::{adopts_orphans, reap_orphans};
 use self::pending::Phase;
 pub use self::pending::dropped_pending_io;
 pub use self::process::{
-    ProcessUsage, Throttling, cpu_and_memory_usage, process_usage, random, thread_cpu,
-    thread_waited, throttling,
+    ProcessUsage, cpu_and_memory_usage, process_usage, random, thread_cpu, thread_waited,
+    throttling,
 };
 pub use self::read_ahead::PIPELINE_TOO_LONG;
 pub use self::resolve::resolve;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::OnceLock;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::cgroup::{self, Files};
+use super::cgroup::{self, Files, Throttling};
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ProcessUsage {
@@ -22,15 +22,6 @@ pub struct ProcessUsage {
     pub descriptors_max: u64,
     /// In seconds since 1970.
     pub started_s: u64,
-}
-
-/// How often a CPU quota has stopped the container since its cgroup was made.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Throttling {
-    /// Periods in which the quota was used up.
-    pub periods: u64,
-    /// How long it was stopped in all.
-    pub stopped_us: u64,
 }
 
 pub fn process_usage() -> ProcessUsage {
