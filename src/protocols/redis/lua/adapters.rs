@@ -6,7 +6,7 @@ use std::ffi::CStr;
 
 use mlua::{Lua, Table};
 
-use super::library::VALUES_MAX;
+use super::native::VALUES_MAX;
 use super::stack::{self, Adapter, Item, Stack};
 
 /// Compiled scripts must call these by name. Luau's shortcuts would bypass the adapter of `unpack`,

@@ -1,6 +1,6 @@
 //! The `bit` library: operations on signed 32-bit integers.
 
-use super::library::{Arguments, Native, Returned};
+use super::native::{Arguments, Native, Returned};
 
 pub const FUNCTIONS: &[Native] = &[
     ("tobit", |it| it.returns(bits(it, 1)?)),

@@ -7,7 +7,7 @@ use std::cell::Cell;
 
 use mlua::{Lua, Table, Value};
 
-use super::library::{Arguments, Native, Returned};
+use super::native::{Arguments, Native, Returned};
 use super::numbers::LUA_DIGITS;
 use super::stack::{self, Stack};
 

@@ -2,9 +2,7 @@
 
 use mlua::{Lua, MultiValue, Table, Value};
 
-use super::library::{
-    Arguments, DEPTH_MAX, Native, Returned, VALUES_MAX, failure, number_of, step,
-};
+use super::native::{Arguments, DEPTH_MAX, Native, Returned, VALUES_MAX, failure, number_of, step};
 
 /// Tables that are nested more deeply are packed as nil, as in Redis.
 const PACKED_DEPTH_MAX: usize = 16;

@@ -6,6 +6,7 @@
 //! | [`interpreter`] | one interpreter for each thread, with its compiled scripts; and one for each script that pauses |
 //! | [`values`] | replies as Lua values, and Lua values as replies |
 //! | [`library`], `prelude.lua` | the globals that scripts see |
+//! | [`native`] | the arguments, results and errors of library functions |
 //! | [`adapters`] | library functions whose arguments Luau reads otherwise |
 //! | [`cjson`], [`cmsgpack`], [`structs`], [`bit`] | the libraries that Redis adds to Lua |
 //! | [`meter`], [`garbage`] | the limits of a run |
@@ -27,6 +28,7 @@ mod interpreter;
 mod lenient;
 mod library;
 mod meter;
+mod native;
 mod numbers;
 #[cfg(test)]
 #[cfg(wraps_allocations)]

@@ -2,7 +2,7 @@
 
 use mlua::{MultiValue, Value};
 
-use super::library::{Arguments, Native, Returned, VALUES_MAX, failure, number_of, step};
+use super::native::{Arguments, Native, Returned, VALUES_MAX, failure, number_of, step};
 
 /// The widest integer.
 const INTEGER_BYTES_MAX: usize = 32;

@@ -3,8 +3,8 @@
 use std::ffi::c_int;
 
 use super::expect_one_argument;
-use crate::redis::lua::library::DEPTH_MAX;
 use crate::redis::lua::meter::step_after;
+use crate::redis::lua::native::DEPTH_MAX;
 use crate::redis::lua::numbers::{self, LUA_DIGITS};
 use crate::redis::lua::stack::{Converter, Item, Stack};
 
