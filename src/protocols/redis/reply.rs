@@ -402,6 +402,15 @@ pub fn push_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     out.extend_from_slice(b"\r\n");
 }
 
+/// Appends the push that invalidates `key`, or all keys if it is empty.
+pub fn push_invalidation(out: &mut Vec<u8>, key: &[u8]) {
+    if key.is_empty() {
+        return out.extend_from_slice(b">2\r\n$10\r\ninvalidate\r\n_\r\n");
+    }
+    out.extend_from_slice(b">2\r\n$10\r\ninvalidate\r\n*1\r\n");
+    push_bulk(out, key);
+}
+
 /// Writes null, which in RESP2 is the null bulk string.
 #[inline]
 pub fn push_null(out: &mut Vec<u8>, resp: Resp) {

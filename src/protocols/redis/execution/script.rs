@@ -2,6 +2,7 @@
 //!
 //! | file | |
 //! |---|---|
+//! | [`request`] | which script a client has asked for, and in what setting |
 //! | [`invocation`] | a script with its arguments, as a change of its first key |
 //! | [`host`] | the commands that it calls, on drafts of its keys |
 //! | [`read_set`] | the keys that a transaction's scripts have found |
@@ -24,6 +25,7 @@ pub(super) mod questions;
 pub(super) mod read_ahead;
 mod read_set;
 mod recent;
+mod request;
 mod trace;
 
 use std::sync::Arc;
@@ -31,11 +33,12 @@ use std::sync::Arc;
 #[cfg(test)]
 pub use host::runs_without_key;
 pub use host::{Effects, Reach, Restart, lists_keys, too_many_keys};
-pub use invocation::{Invocation, Request, fresh_seed};
+pub use invocation::{Invocation, fresh_seed};
 pub use named_keys::{may_delete, only_cleans_up};
 pub use questions::{Answers, Question};
 pub use read_set::{Name, ReadSet, STAND_IN};
 pub use recent::Recent;
+pub use request::Request;
 pub use trace::{Next, Trace};
 
 pub use super::command::Source;

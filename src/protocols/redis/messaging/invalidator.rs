@@ -17,7 +17,7 @@ use crate::cluster::tracking::{Changes, ClientId, Invalidate, Names, Poll, Track
 use crate::cluster::{NodeIx, Prefixes, View};
 use crate::connected::Profile;
 use crate::hash::KeyHash;
-use crate::redis::reply::push_bulk;
+use crate::redis::reply::push_invalidation;
 use crate::server::pushes::{NotQueued, Position, Pushes};
 use crate::store::ChangeLog;
 use crate::telemetry::counters::CoreCounters;
@@ -27,15 +27,6 @@ use crate::telemetry::counters::CoreCounters;
 /// seconds that are promised. The time for which the client does not read is its own: it would
 /// learn of a close no sooner than of the invalidation.
 pub const WRITE_MS_MAX: u64 = 800;
-
-/// Appends the push that invalidates `key`, or all keys if it is empty.
-pub fn push_invalidation(out: &mut Vec<u8>, key: &[u8]) {
-    if key.is_empty() {
-        return out.extend_from_slice(b">2\r\n$10\r\ninvalidate\r\n_\r\n");
-    }
-    out.extend_from_slice(b">2\r\n$10\r\ninvalidate\r\n*1\r\n");
-    push_bulk(out, key);
-}
 
 struct Client {
     pushes: Rc<Pushes>,

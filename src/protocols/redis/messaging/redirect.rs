@@ -9,10 +9,11 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use super::channels::INVALIDATIONS;
-use super::invalidator::push_invalidation;
 use crate::budget::{ConnectionBudget, CoreBudget};
 use crate::connected::Profile;
-use crate::redis::reply::{Resp, push_array, push_bulk, push_integer, push_null};
+use crate::redis::reply::{
+    Resp, push_array, push_bulk, push_integer, push_invalidation, push_null,
+};
 use crate::runtime::Alarm;
 use crate::server::pushes::{NotQueued, Position, Pushes};
 

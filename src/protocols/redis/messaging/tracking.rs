@@ -4,7 +4,6 @@ use std::rc::Rc;
 
 use super::Invalidator;
 use super::audience::Audience;
-use super::invalidator::push_invalidation;
 use super::redirect::{Link, LinkState};
 use super::script_reads::{Fingerprint, KeyUse, ScriptReads};
 use crate::cluster::Prefixes;
@@ -16,7 +15,7 @@ use crate::job::IfOverBudget;
 use crate::keyspace::keys;
 use crate::namespace::{Namespace, split};
 use crate::redis::execution::{Job, Steps};
-use crate::redis::reply::Resp;
+use crate::redis::reply::{Resp, push_invalidation};
 use crate::server::pushes::Pushes;
 use crate::telemetry::latency::Operation;
 

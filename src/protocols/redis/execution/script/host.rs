@@ -6,10 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::deletes::{DELETES_AT_ONCE, Deletes};
-use super::invocation::Request;
 use super::questions::{Answer, Question, is_scan, listing_options};
 use super::read_ahead;
 use super::read_set::{Name, ReadSet, STAND_IN};
+use super::request::Request;
 use super::trace::Trace;
 use crate::auth::Scope;
 use crate::cluster::pubsub::Messages;

@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::hash::{BuildHasher, RandomState};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use super::Place;
 use super::host::{Commands, Effects, Reach, Restart};
 use super::read_set::{ReadSet, STAND_IN};
+use super::request::Request;
 use super::{declared_keys, names_command_on_parts};
 use crate::auth::Scope;
 use crate::bytes::{Malformed, Reader, put_part};
@@ -22,8 +22,8 @@ use crate::lookups::Lookups;
 use crate::namespace::Namespace;
 use crate::redis::execution::delegation::{self, Delegated};
 use crate::redis::execution::draft::Draft;
-use crate::redis::execution::{Command, Steps, Table};
-use crate::redis::lua::{self, Coroutine, Input, Progress, Script};
+use crate::redis::execution::{Steps, Table};
+use crate::redis::lua::{self, Coroutine, Input, Progress};
 use crate::redis::messaging::channels::Publisher;
 use crate::redis::messaging::script_reads::ScriptReads;
 use crate::redis::parser::{Args, OwnedArgs};
@@ -38,24 +38,6 @@ use crate::update::ahead::RunAhead;
 
 /// Room for the usual reply, so that it is allocated once.
 const REPLY_BYTES: usize = 64;
-
-/// A request for a script, without its arguments.
-#[derive(Clone, Debug)]
-pub struct Request {
-    pub script: Arc<Script>,
-    /// EVAL, or one of its variants.
-    pub command: &'static Command,
-    /// `None` on an owner that runs it on one key for another node.
-    pub database: Option<Namespace>,
-    pub table: &'static Table,
-    pub resp: Resp,
-    pub publisher: Publisher,
-    pub reads: ScriptReads,
-    /// Every run of one request draws the same random numbers.
-    pub seed: u64,
-    /// Whether it can [start over later](Restart::Later).
-    pub may_be_put_off: bool,
-}
 
 /// A seed that no other request has.
 pub fn fresh_seed() -> u64 {
