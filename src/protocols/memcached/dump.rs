@@ -9,7 +9,8 @@ use std::io::Write;
 use std::rc::Rc;
 
 use super::parse::KEY_BYTES_MAX;
-use super::render::push_line;
+use super::request::{DumpFormat, DumpRequest, SLAB_CLASS};
+use super::style::push_line;
 use super::{Job, MemcachedFormat, cas};
 use crate::commands::{Action, Command, Consistency, Found, Outcome};
 use crate::hash::PARTITION_COUNT;
@@ -22,29 +23,11 @@ use crate::telemetry::latency::Operation;
 
 type Steps<'a> = job::Steps<'a, MemcachedFormat>;
 
-/// The slab class that has every key.
-pub const SLAB_CLASS: u64 = 1;
-
 /// How many items one part of the response describes.
 const PART_KEYS_MAX: usize = 128;
 
 /// Estimated memory use of a scan: a few pages of keys.
 const SCAN_WEIGHT: usize = 1 << 20;
-
-/// A request for a listing.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct DumpRequest {
-    pub format: DumpFormat,
-    /// The most keys to list.
-    pub limit: u64,
-}
-
-/// Whose lines a listing has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum DumpFormat {
-    Metadump,
-    Cachedump,
-}
 
 /// A listing in progress. Its connection shares it with the job of the current part.
 #[derive(Clone, Debug)]

@@ -1,6 +1,6 @@
 //! Parses and validates the flags of meta commands.
 
-use super::parse::{signed, unsigned};
+use super::numbers::{signed, unsigned};
 use super::request::{KeyRequest, Verb};
 use super::style::{Meta, Opaque};
 use crate::commands::lease::{LEASE_MS_MAX, LeaseAsk, Refresh};

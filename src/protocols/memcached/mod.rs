@@ -8,7 +8,7 @@
 //!
 //! | file | |
 //! |---|---|
-//! | [`parse`], [`flags`] | request parsing |
+//! | [`parse`], [`flags`], [`numbers`] | request parsing |
 //! | [`binary`] | packets of the binary protocol, and SASL |
 //! | [`request`] | parsed requests |
 //! | [`table`] | maps a request to a command or a job |
@@ -30,6 +30,7 @@ pub mod binary;
 mod cas;
 pub mod dump;
 pub mod flags;
+mod numbers;
 pub mod parse;
 pub mod prefetch;
 pub mod render;
@@ -62,11 +63,10 @@ use crate::telemetry::trace;
 use crate::update::queued::Queued;
 use binary::{Binary, REQUEST_MAGIC, sasl};
 use dump::Dump;
-use parse::{LINE_BYTES_MAX, Parser, Unparsed, VALUE_END};
+use parse::{LINE_BYTES_MAX, Parser, Unparsed};
 pub use render::MemcachedFormat;
-use render::{error_line, push_line};
-use request::{KeyRequest, Other, Parsed, Request};
-use style::Style;
+use request::{KeyRequest, Other, Parsed, Request, VALUE_END};
+use style::{Style, error_line, push_line};
 use table::Work;
 
 /// The response to a connection over the node's limit.

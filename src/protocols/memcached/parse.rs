@@ -7,9 +7,12 @@
 //! list keys.
 
 use super::binary::REQUEST_MAGIC;
-use super::dump::{DumpFormat, DumpRequest, SLAB_CLASS};
 use super::flags::MetaFlags;
-use super::request::{KeyRequest, Other, Parsed, Request, Verb};
+use super::numbers::{signed, unsigned};
+use super::request::{
+    DumpFormat, DumpRequest, KeyRequest, Other, Parsed, Request, Retrieval, SLAB_CLASS, VALUE_END,
+    Verb,
+};
 use super::style::{Meta, Place, Style, Text};
 
 /// The maximum line length, except for multi-key gets.
@@ -20,13 +23,6 @@ pub const KEY_BYTES_MAX: usize = 250;
 
 /// The largest value length that a request may declare.
 pub const VALUE_BYTES_MAX: u64 = i32::MAX as u64 - 2;
-
-/// The options shared by all keys of a retrieval line. Each key is a separate request.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Retrieval {
-    with_cas: bool,
-    exptime: Option<i64>,
-}
 
 /// Why parsing produced no request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,9 +42,6 @@ const TOO_LONG: &str = "CLIENT_ERROR line too long";
 const BAD_EXPTIME: &str = "CLIENT_ERROR invalid exptime argument";
 const BAD_DELTA: &str = "CLIENT_ERROR invalid numeric delta argument";
 const NO_COMMAND: &str = "ERROR";
-
-/// The terminator of a value.
-pub const VALUE_END: &[u8] = b"\r\n";
 
 /// Parses one request at a time.
 #[derive(Debug)]
@@ -464,28 +457,6 @@ fn value_bytes(word: &[u8]) -> Result<usize, Unparsed> {
     match unsigned(word) {
         Some(bytes) if bytes <= VALUE_BYTES_MAX => Ok(bytes as usize),
         _ => Err(Unparsed::Lost(MALFORMED)),
-    }
-}
-
-/// Parses an unsigned decimal number.
-#[inline]
-pub fn unsigned(word: &[u8]) -> Option<u64> {
-    if word.is_empty() {
-        return None;
-    }
-    word.iter().try_fold(0_u64, |number, byte| {
-        let digit = byte.wrapping_sub(b'0');
-        let more = number.checked_mul(10)?.checked_add(digit.into())?;
-        (digit < 10).then_some(more)
-    })
-}
-
-/// Parses a decimal number with an optional minus sign.
-#[inline]
-pub fn signed(word: &[u8]) -> Option<i64> {
-    match word.strip_prefix(b"-") {
-        Some(digits) => Some(-i64::try_from(unsigned(digits)?).ok()?),
-        None => i64::try_from(unsigned(word)?).ok(),
     }
 }
 

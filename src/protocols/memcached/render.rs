@@ -5,7 +5,7 @@ use super::cas;
 use super::prefetch;
 use super::request::Verb;
 use super::stats;
-use super::style::{Meta, Place, Style, push_key};
+use super::style::{Meta, Place, Style, error_line, push_key, push_line};
 use crate::clock::UnixMs;
 use crate::commands::{Found, LeaseToken, Outcome};
 use crate::http::{push_number, push_signed};
@@ -398,21 +398,6 @@ fn debug(meta: Meta, key: &[u8], found: &Found<ValueView<'_>>, out: &mut Vec<u8>
     push_number(out, cas::of(found));
     out.extend_from_slice(b" size=");
     push_number(out, found.value.bytes().len() as u64);
-    out.extend_from_slice(b"\r\n");
-}
-
-/// Formats an error as a `CLIENT_ERROR` or `SERVER_ERROR` line.
-pub fn error_line(error: &ApiError) -> String {
-    let whose = match (error.status as u16) < 500 {
-        true => "CLIENT_ERROR",
-        false => "SERVER_ERROR",
-    };
-    format!("{whose} {}", error.message)
-}
-
-/// Appends `line` and CRLF.
-pub fn push_line(out: &mut Vec<u8>, line: &str) {
-    out.extend_from_slice(line.as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 

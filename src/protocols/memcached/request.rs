@@ -5,8 +5,6 @@ use std::borrow::Cow;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
-use super::dump::DumpRequest;
-use super::parse::{Retrieval, VALUE_END};
 use super::style::Style;
 use crate::auth::credentials::CREDENTIALS_BYTES_MAX;
 use crate::auth::{Identity, Scope};
@@ -169,6 +167,34 @@ pub enum Other<'a> {
     /// Lists the SASL mechanisms.
     Mechanisms,
 }
+
+/// The slab class that has every key.
+pub const SLAB_CLASS: u64 = 1;
+
+/// A request for a listing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DumpRequest {
+    pub format: DumpFormat,
+    /// The most keys to list.
+    pub limit: u64,
+}
+
+/// Whose lines a listing has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DumpFormat {
+    Metadump,
+    Cachedump,
+}
+
+/// The options shared by all keys of a retrieval line. Each key is a separate request.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Retrieval {
+    pub(super) with_cas: bool,
+    pub(super) exptime: Option<i64>,
+}
+
+/// The terminator of a value.
+pub const VALUE_END: &[u8] = b"\r\n";
 
 /// A request, without its value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,9 +1,8 @@
 //! `stats`: node-wide counters under memcached's names.
 
 use super::binary::Status;
-use super::render::push_line;
 use super::request::Verb;
-use super::style::Style;
+use super::style::{Style, push_line};
 use crate::commands::Outcome;
 use crate::server::{Context, Responses};
 use crate::service::KeyService;

@@ -4,7 +4,6 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::binary::{Binary, Status};
-use super::render::{error_line, push_line};
 use crate::http::push_signed;
 use crate::server::ApiError;
 
@@ -194,4 +193,19 @@ pub fn push_key(out: &mut Vec<u8>, key: &[u8], is_base64: bool) {
         true => out.extend_from_slice(STANDARD.encode(key).as_bytes()),
         false => out.extend_from_slice(key),
     }
+}
+
+/// Formats an error as a `CLIENT_ERROR` or `SERVER_ERROR` line.
+pub fn error_line(error: &ApiError) -> String {
+    let whose = match (error.status as u16) < 500 {
+        true => "CLIENT_ERROR",
+        false => "SERVER_ERROR",
+    };
+    format!("{whose} {}", error.message)
+}
+
+/// Appends `line` and CRLF.
+pub fn push_line(out: &mut Vec<u8>, line: &str) {
+    out.extend_from_slice(line.as_bytes());
+    out.extend_from_slice(b"\r\n");
 }
