@@ -7,7 +7,8 @@
 
 use hashbrown::HashTable;
 
-use super::groups::{Class, GroupId};
+use super::class::Class;
+use super::groups::GroupId;
 use super::item::Item;
 use crate::clock::UnixMs;
 use crate::hash::{CoreCount, KeyHash, PARTITION_COUNT, checksum};

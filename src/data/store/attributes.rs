@@ -14,13 +14,13 @@
 
 use std::borrow::Cow;
 
-use super::marks::Tag;
 use super::write::{TooLarge, ValueIn};
 use crate::bytes::Reader;
 use crate::clock::{UnixMs, Version};
 use crate::collections::Kind;
 use crate::collections::patch::Head;
-use crate::hash::checksum;
+use crate::hash::{KeyHash, PARTITION_BITS, checksum};
+use crate::namespace::Namespace;
 
 /// Maximum encoded size of an item's attributes. The length must fit in one byte.
 pub const ATTRIBUTES_BYTES_MAX: usize = u8::MAX as usize;
@@ -443,6 +443,29 @@ impl<'a> Attributes<'a> {
 
 fn checksum_of(value: &[u8]) -> [u8; 4] {
     (checksum(value) as u32).to_le_bytes()
+}
+
+/// An item's tag: a truncated hash of its text and namespace. Collisions are rare, and only
+/// invalidate an item early.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Tag(pub(crate) [u8; Tag::BYTES]);
+
+impl Tag {
+    /// The stored size of a tag.
+    pub const BYTES: usize = 6;
+
+    /// The tag of this text in a namespace. Items match it by [`Tag::identity`].
+    pub fn of(namespace: &Namespace, text: &[u8]) -> Self {
+        let [a, b, c, d, e, f, ..] = KeyHash::of(&namespace.stored(text)).0.to_be_bytes();
+        Self([a, b, c, d, e, f])
+    }
+
+    /// The 36 bits by which a tag matches, at the top of a word. The other 12 follow the
+    /// [placement](crate::hash::Placement) of the cluster that first stored the item.
+    pub(super) fn identity(self) -> u64 {
+        let [a, b, c, d, e, f] = self.0;
+        u64::from_be_bytes([a, b, c, d, e, f, 0, 0]) << PARTITION_BITS
+    }
 }
 
 /// A builder for [`Attributes`]. Set each attribute at most once.

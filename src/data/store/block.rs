@@ -40,9 +40,14 @@ use super::item::{Body, ItemId, NewItem};
 use super::memory::shared_charge;
 use super::origins::{OriginNumber, Origins};
 use super::pool::{BLOCK_BYTES_MAX, block_bytes};
-use super::write::{KEY_BYTES_MAX, SHARED_VALUE_BYTES};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::KeyHash;
+
+/// The longest key.
+pub const KEY_BYTES_MAX: usize = crate::namespace::KEY_BYTES_MAX;
+
+/// Values of at least this length get their own allocation, which readers share without copying.
+pub const SHARED_VALUE_BYTES: usize = 16 * 1024;
 
 // Field offsets. A link comes first, because the pool marks free blocks with `ItemId::FREE` there.
 const PREV: usize = 0;

@@ -20,8 +20,7 @@
 use std::iter::once;
 use std::ops::{Index, IndexMut};
 
-use super::attributes::Attributes;
-use super::block::Block;
+use super::class::Class;
 use super::eviction::{EvictionPolicy, Evictor, Policy, Shortage};
 use super::item::ItemId;
 use super::kept::KeptValues;
@@ -70,37 +69,6 @@ pub(super) struct GroupConfig {
     /// About how many items it holds when full.
     pub(super) items: usize,
     pub(super) is_for_scripts: bool,
-}
-
-/// The kinds of value that a group counts apart.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Class {
-    Expiring,
-    Index,
-    /// A list or a hash without a TTL.
-    Collection,
-    /// Any other value without a TTL.
-    Persistent,
-}
-
-impl Class {
-    #[inline(always)]
-    pub(super) fn of(is_persistent: bool, attributes: Attributes<'_>) -> Self {
-        match is_persistent {
-            false => Self::Expiring,
-            true if !attributes.is_collection() => Self::Persistent,
-            true if attributes.is_set() => Self::Index,
-            true => Self::Collection,
-        }
-    }
-
-    #[inline(always)]
-    pub(super) fn of_block(block: &Block) -> Self {
-        match block.is_persistent() {
-            false => Self::Expiring,
-            true => Self::of(true, block.attributes()),
-        }
-    }
 }
 
 /// The values of one namespace with a quota, or of all without one.

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::attributes::Attributes;
 use super::block::Block;
-use super::eviction::Heat;
+use super::heat::Heat;
 use super::item::{Item, StoredItem};
 use super::marks::{Fate, Mark, Marks, Name};
 use super::tag_marks::TagMarks;

@@ -8,9 +8,10 @@ mod overdue;
 
 use super::accounts::{Accounts, Counted};
 use super::curve::{Curve, Value};
-use super::eviction::{EvictionPolicy, Evictor, Heat, Policy, Shortage};
+use super::eviction::{EvictionPolicy, Evictor, Policy, Shortage};
 use super::floors::Floors;
 use super::groups::{GroupConfig, GroupId, Groups, ITEM_BYTES_GUESS};
+use super::heat::Heat;
 use super::item::{Item, ItemId, NewItem};
 use super::kept::{self, Kept, KeptValues, Need, Tier, Tiers};
 use super::list::List;

@@ -5,12 +5,11 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use super::attributes::Attributes;
-use super::block::{Block, Shape};
+use super::block::{Block, SHARED_VALUE_BYTES, Shape};
 use super::digest::Digest;
-use super::eviction::Heat;
+use super::heat::Heat;
 use super::origins::Origins;
 use super::shared::{Large, SharedValues};
-use super::write::SHARED_VALUE_BYTES;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::collections::Rope;
 use crate::hash::KeyHash;

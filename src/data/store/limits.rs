@@ -1,11 +1,12 @@
 //! What a shard may hold: in all, and in one item.
 
+use super::block::KEY_BYTES_MAX;
 use super::eviction::{EvictionPolicy, Evictor, Policy};
 use super::floors::Floors;
 use super::groups::ITEM_BYTES_GUESS;
 use super::inventory::Inventory;
 use super::pool::{Pool, SHARD_BYTES_MAX};
-use super::write::{Content, KEY_BYTES_MAX, TooLarge, Write};
+use super::write::{Content, TooLarge, Write};
 use crate::clock::UnixMs;
 use crate::collections::Rope;
 use crate::hash::{CoreCount, CoreId};

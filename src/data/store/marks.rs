@@ -35,9 +35,9 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Included, Unbounded};
 use std::sync::Arc;
 
-use super::attributes::Attributes;
+use super::attributes::{Attributes, Tag};
 use crate::clock::{UnixMs, Version};
-use crate::hash::{KeyHash, PARTITION_BITS, splitmix64};
+use crate::hash::{KeyHash, splitmix64};
 use crate::namespace::{self, Namespace};
 
 /// The highest configurable number of marks in a namespace. The table is copied whenever a mark is added, and sent
@@ -56,29 +56,6 @@ const TAG: [u8; 2] = [0xFF, 0xFF];
 /// Prepended to a hard mark's name to make it soft. No stored key has this prefix either, so on a
 /// release without soft marks the name matches nothing.
 const SOFT: [u8; 2] = [0xFF, 0xFE];
-
-/// An item's tag: a truncated hash of its text and namespace. Collisions are rare, and only
-/// invalidate an item early.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Tag(pub(crate) [u8; Tag::BYTES]);
-
-impl Tag {
-    /// The stored size of a tag.
-    pub const BYTES: usize = 6;
-
-    /// The tag of this text in a namespace. Items match it by [`Tag::identity`].
-    pub fn of(namespace: &Namespace, text: &[u8]) -> Self {
-        let [a, b, c, d, e, f, ..] = KeyHash::of(&namespace.stored(text)).0.to_be_bytes();
-        Self([a, b, c, d, e, f])
-    }
-
-    /// The 36 bits by which a tag matches, at the top of a word. The other 12 follow the
-    /// [placement](crate::hash::Placement) of the cluster that first stored the item.
-    pub(super) fn identity(self) -> u64 {
-        let [a, b, c, d, e, f] = self.0;
-        u64::from_be_bytes([a, b, c, d, e, f, 0, 0]) << PARTITION_BITS
-    }
-}
 
 /// A hash of a namespace's name, by which marks are counted. It takes no part in matching items.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]

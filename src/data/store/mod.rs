@@ -25,13 +25,13 @@
 //! ```
 
 mod accounts;
-
 mod allocator;
 mod arrivals;
 mod attributes;
 mod block;
 mod change_log;
 mod change_recorder;
+mod class;
 mod contents;
 mod copies;
 mod cpu_cache;
@@ -44,6 +44,7 @@ mod eviction_list;
 mod floors;
 mod frequency;
 mod groups;
+mod heat;
 mod hotkeys;
 mod invalidations;
 mod inventory;
@@ -82,8 +83,9 @@ pub use allocator::Allocator;
 pub use arrivals::{Age, Arrivals, JUST_NOW, LONG_AGO};
 pub use attributes::{
     ATTRIBUTES_BYTES_MAX, Attributes, CONTENT_ENCODING_BYTES_MAX, CONTENT_TYPE_BYTES_MAX,
-    NewAttributes, TAGS_ALWAYS, TAGS_MAX,
+    NewAttributes, TAGS_ALWAYS, TAGS_MAX, Tag,
 };
+pub use block::{KEY_BYTES_MAX, SHARED_VALUE_BYTES};
 pub use change_log::ChangeLog;
 pub use change_recorder::ChangeRecorder;
 pub use contents::Contents;
@@ -93,9 +95,10 @@ pub use curve::{CURVE_FACTORS, CurveCounts};
 pub use detached_ropes::DetachedRopes;
 pub use digest::Digest;
 pub use directory::TABLE_ITEMS_MAX;
-pub use eviction::{EvictionPolicy, Heat, UnknownEvictionPolicy};
+pub use eviction::{EvictionPolicy, UnknownEvictionPolicy};
 pub use eviction_list::EvictionList;
 pub use floors::Floors;
+pub use heat::Heat;
 pub use hotkeys::{HotKey, HotKeys, SAMPLE as HOT_KEYS_SAMPLE};
 pub use invalidations::Invalidations;
 pub use inventory::{Inventory, QUOTAS_MAX};
@@ -106,7 +109,6 @@ pub use limits::{Limits, ShardConfig, ShardTooSmall};
 pub use loans::Loans;
 pub use marks::{
     Allotment, Fate, MARKS_MAX, Mark, Marks, NAME_BYTES_MAX, Name, NamespaceId, PREFIX_BYTES_MAX,
-    Tag,
 };
 pub use misses::Misses;
 pub use name_log::NameLog;
@@ -120,4 +122,4 @@ pub use stats::ShardStats;
 pub use sweeper::Sweeper;
 pub use tag_marks::TagMarks;
 pub use usage::Usage;
-pub use write::{Applied, Content, KEY_BYTES_MAX, SHARED_VALUE_BYTES, TooLarge, ValueIn, Write};
+pub use write::{Applied, Content, TooLarge, ValueIn, Write};

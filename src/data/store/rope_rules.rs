@@ -1,8 +1,8 @@
 //! Which collections a shard holds as ropes, and how many patches of a large value it keeps for other owners.
 
 use super::attributes::Attributes;
+use super::block::SHARED_VALUE_BYTES;
 use super::item::{Item, ValueView};
-use super::write::SHARED_VALUE_BYTES;
 use crate::collections::{Collection, Rope};
 
 /// The size from which nodes hold a collection as a rope.

@@ -13,7 +13,7 @@ use std::ops::{Index, IndexMut};
 use std::sync::Arc;
 
 use super::block::{Block, Form};
-use super::groups::Class;
+use super::class::Class;
 use super::item::{Body, Item, ItemId, NewItem};
 use super::origins::Origins;
 use super::pool::{Pool, block_bytes};
@@ -183,8 +183,8 @@ impl IndexMut<ItemId> for Slab {
 #[cfg(test)]
 pub(super) mod tests {
     use super::super::attributes::{ATTRIBUTES_BYTES_MAX, Attributes};
+    use super::super::block::{KEY_BYTES_MAX, SHARED_VALUE_BYTES};
     use super::super::pool::BLOCK_BYTES_MAX;
-    use super::super::write::{KEY_BYTES_MAX, SHARED_VALUE_BYTES};
     use super::*;
     use crate::clock::{Origin, UnixMs, Version};
     use crate::hash::KeyHash;

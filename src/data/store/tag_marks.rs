@@ -7,8 +7,8 @@
 
 use std::sync::Arc;
 
-use super::attributes::Attributes;
-use super::marks::{Fate, Mark, Tag};
+use super::attributes::{Attributes, Tag};
+use super::marks::{Fate, Mark};
 use crate::clock::{UnixMs, Version};
 
 const FANOUT_BITS: u32 = 4;

@@ -3,24 +3,18 @@
 use std::sync::Arc;
 
 use super::attributes::Attributes;
-use super::block::Shape;
+use super::block::{SHARED_VALUE_BYTES, Shape};
 use super::item::{Body, NewItem};
 use super::shared::Large;
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::KeyHash;
-
-/// The longest key.
-pub const KEY_BYTES_MAX: usize = crate::namespace::KEY_BYTES_MAX;
-
-/// Values of at least this length get their own allocation, which readers share without copying.
-pub const SHARED_VALUE_BYTES: usize = 16 * 1024;
 
 /// A write as it comes from a client or a replica.
 #[derive(Clone, Debug)]
 pub struct Write<'a> {
     /// The hash of `key`.
     pub hash: KeyHash,
-    /// The key, of 1 to [`KEY_BYTES_MAX`] bytes.
+    /// The key, of 1 to [`KEY_BYTES_MAX`](super::KEY_BYTES_MAX) bytes.
     pub key: &'a [u8],
     /// When it was written.
     pub version: Version,

@@ -1,8 +1,9 @@
 //! A scaled-down cache. Its items are charged what the real ones cost, and have that as their value.
 
 use super::super::attributes::Attributes;
+use super::super::class::Class;
 use super::super::eviction::{EvictionPolicy, Policy, Shortage};
-use super::super::groups::{Class, GroupConfig, GroupId, Groups};
+use super::super::groups::{GroupConfig, GroupId, Groups};
 use super::super::item::{Body, ItemId, NewItem};
 use super::super::slab::Slab;
 use super::{Entry, Room, SampledKey};

@@ -12,7 +12,8 @@
 
 use super::super::attributes::Attributes;
 use super::super::digest::Digest;
-use super::super::eviction::{Heat, Policy};
+use super::super::eviction::Policy;
+use super::super::heat::Heat;
 use super::super::inventory::Overdue;
 use super::super::item::{Body, ItemId, NewItem, Resident, StoredItem};
 use super::super::kept::Pool;

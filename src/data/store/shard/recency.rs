@@ -1,6 +1,7 @@
 //! Counts the uses of items that are no reads of this shard: those on co-owners, and presumed ones.
 
-use super::super::eviction::{Heat, Policy};
+use super::super::eviction::Policy;
+use super::super::heat::Heat;
 use super::super::item::ItemId;
 use super::Shard;
 use crate::hash::KeyHash;

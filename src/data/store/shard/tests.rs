@@ -1,5 +1,6 @@
 use super::super::attributes::Attributes;
-use super::super::write::{SHARED_VALUE_BYTES, ValueIn};
+use super::super::block::SHARED_VALUE_BYTES;
+use super::super::write::ValueIn;
 use super::*;
 use crate::hash::{CoreCount, CoreId};
 use crate::store::EvictionPolicy;
