@@ -655,3 +655,27 @@ impl Held<'_> {
         out.extend_from_slice(value);
     }
 }
+
+impl<'a> Reader<'a> {
+    fn held(&mut self, flags: u8, attributes: Attributes<'a>) -> Result<Held<'a>, Malformed> {
+        let (version, origin) = self.stamp()?;
+        let made_from = match flags & MADE_FROM {
+            0 => None,
+            _ => Some(self.stamp()?),
+        };
+        Ok(Held {
+            version,
+            origin,
+            made_from,
+            expires_at: self.expiry(flags)?,
+            attributes,
+            body: if flags & TOMBSTONE != 0 {
+                HeldBody::Tombstone
+            } else if flags & WITH_VALUE != 0 {
+                HeldBody::Value(self.0)
+            } else {
+                HeldBody::Omitted
+            },
+        })
+    }
+}

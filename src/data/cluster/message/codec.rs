@@ -1,11 +1,9 @@
 //! The flags and fields that operations and answers share.
 
-use super::comparison::{HASH_BYTES, Hashes};
-use super::{Held, HeldBody, WriteOp};
 use crate::bytes::{Malformed, Reader};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::hash::PartitionId;
-use crate::store::{Age, Attributes, Heat, KEY_BYTES_MAX};
+use crate::store::{Age, Attributes, KEY_BYTES_MAX};
 
 /// Set in the kind byte of an operation or answer if a 1-byte length and item attributes follow.
 pub(super) const WITH_ATTRIBUTES: u8 = 0x80;
@@ -123,64 +121,6 @@ impl<'a> Reader<'a> {
         }
         let len = usize::from(self.u8()?);
         Ok((kind & !WITH_ATTRIBUTES, Attributes::of(self.take(len)?)))
-    }
-
-    /// The inverse of [`WriteOp::encode_body`]. Also returns the flags.
-    #[inline(always)]
-    pub(super) fn write(
-        &mut self,
-        attributes: Attributes<'a>,
-    ) -> Result<(u8, WriteOp<'a>), Malformed> {
-        let flags = self.u8()?;
-        let (version, origin) = self.stamp()?;
-        let expires_at = self.expiry(flags)?;
-        let key_len = usize::from(self.u16()?);
-        let key = self.key(key_len)?;
-        let value = (flags & TOMBSTONE == 0).then_some(self.0);
-        if value.is_none() && (expires_at.is_none() || !self.0.is_empty()) {
-            return Err(Malformed);
-        }
-        let write = WriteOp {
-            key,
-            version,
-            origin,
-            value,
-            attributes,
-            expires_at,
-            heat: Heat::from_bits(flags >> HEAT_SHIFT),
-        };
-        Ok((flags, write))
-    }
-
-    pub(super) fn held(
-        &mut self,
-        flags: u8,
-        attributes: Attributes<'a>,
-    ) -> Result<Held<'a>, Malformed> {
-        let (version, origin) = self.stamp()?;
-        let made_from = match flags & MADE_FROM {
-            0 => None,
-            _ => Some(self.stamp()?),
-        };
-        Ok(Held {
-            version,
-            origin,
-            made_from,
-            expires_at: self.expiry(flags)?,
-            attributes,
-            body: if flags & TOMBSTONE != 0 {
-                HeldBody::Tombstone
-            } else if flags & WITH_VALUE != 0 {
-                HeldBody::Value(self.0)
-            } else {
-                HeldBody::Omitted
-            },
-        })
-    }
-
-    pub(super) fn hashes(&mut self, count: u32) -> Result<Hashes<'a>, Malformed> {
-        let length = (count as usize).checked_mul(HASH_BYTES);
-        Hashes::parse(self.take(length.ok_or(Malformed)?)?)
     }
 
     pub(super) fn partition(&mut self) -> Result<PartitionId, Malformed> {

@@ -291,6 +291,13 @@ impl<'a> Hashes<'a> {
     }
 }
 
+impl<'a> Reader<'a> {
+    pub(super) fn hashes(&mut self, count: u32) -> Result<Hashes<'a>, Malformed> {
+        let length = (count as usize).checked_mul(HASH_BYTES);
+        Hashes::parse(self.take(length.ok_or(Malformed)?)?)
+    }
+}
+
 /// Appends a hash.
 pub fn put_hash(out: &mut Vec<u8>, hash: KeyHash) {
     out.extend_from_slice(&hash.0.to_le_bytes());

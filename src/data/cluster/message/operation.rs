@@ -1018,3 +1018,32 @@ impl WriteOp<'_> {
         out.extend_from_slice(value);
     }
 }
+
+impl<'a> Reader<'a> {
+    /// The inverse of [`WriteOp::encode_body`]. Also returns the flags.
+    #[inline(always)]
+    pub(super) fn write(
+        &mut self,
+        attributes: Attributes<'a>,
+    ) -> Result<(u8, WriteOp<'a>), Malformed> {
+        let flags = self.u8()?;
+        let (version, origin) = self.stamp()?;
+        let expires_at = self.expiry(flags)?;
+        let key_len = usize::from(self.u16()?);
+        let key = self.key(key_len)?;
+        let value = (flags & TOMBSTONE == 0).then_some(self.0);
+        if value.is_none() && (expires_at.is_none() || !self.0.is_empty()) {
+            return Err(Malformed);
+        }
+        let write = WriteOp {
+            key,
+            version,
+            origin,
+            value,
+            attributes,
+            expires_at,
+            heat: Heat::from_bits(flags >> HEAT_SHIFT),
+        };
+        Ok((flags, write))
+    }
+}
