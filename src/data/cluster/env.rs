@@ -3,6 +3,7 @@
 
 mod backpressure;
 mod best;
+mod calls;
 mod config;
 mod continuity;
 mod counters;
@@ -31,11 +32,12 @@ use crate::mutation::{Mutation, planted};
 use crate::namespace::NamespaceTtls;
 
 pub use best::{Best, BestBody};
+pub use calls::{Call, Lane};
 pub use config::{ACK_WINDOW_MS, Config, LARGE_WRITE_BYTES_MIN};
 pub use continuity::{Continuity, ViewNumber};
 pub use counters::Counters;
 pub use lagging::{DELAY_MS, LAPSE_MS, Wait};
-pub use links::{Call, Lane, Link, PeerAnswer, Peers};
+pub use links::{Link, PeerAnswer, Peers};
 pub use operations::{COLLECTED_BYTES_MAX, HeldBatch, Operations, Runner, found};
 pub use owner_set::OwnerSet;
 pub use read_history::ReadHistory;

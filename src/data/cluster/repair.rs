@@ -52,12 +52,13 @@
 //! **Full shards** evict to make room for transferred items. An evicted item is below its floor and
 //! is not fetched again, so replicas converge on what the smallest of them keeps.
 
-pub(super) mod exchange;
+mod exchange;
 mod floors;
 mod moves;
 pub(super) mod pull;
 mod recheck;
 mod replay;
+pub(super) mod scan;
 pub(super) mod serve;
 mod sweep;
 mod vouching;

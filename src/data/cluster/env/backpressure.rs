@@ -7,7 +7,7 @@
 //! small batch passes the queue, because it adds little and its client is not the cause.
 
 use super::Env;
-use super::links::Call;
+use super::calls::Call;
 use super::targets::Targets;
 use crate::cluster::outbox::{Backlog, Outbox};
 use crate::cluster::view::NodeIx;

@@ -16,7 +16,7 @@
 //! sent, and for delays that most peers have too. And only a minority is left behind for being late, unless they are silent.
 
 use super::Env;
-use super::links::{Call, Lane};
+use super::calls::{Call, Lane};
 use super::owner_set::OwnerSet;
 use super::targets::Targets;
 use crate::clock::SteadyMs;

@@ -2,12 +2,13 @@
 
 use std::collections::VecDeque;
 
+use super::calls::{Call, Lane};
 use super::lagging::WaitClock;
 use super::owner_set::OwnerSet;
 use super::targets::Targets;
 use super::touches::Touches;
 use super::{Config, Env};
-use crate::clock::{SteadyMs, Version};
+use crate::clock::SteadyMs;
 use crate::cluster::hints::{HintLimits, Hints};
 use crate::cluster::lag::Lag;
 use crate::cluster::latency::Latency;
@@ -16,45 +17,6 @@ use crate::cluster::outbox::{Backlog, Delivery, Outbox};
 use crate::cluster::view::{Configuration, NodeIx};
 use crate::commands::Consistency;
 use crate::hash::{KeyHash, PartitionId};
-
-/// One of the two connections to a peer.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Lane {
-    /// Client operations and read repair.
-    Data,
-    /// Hint replay and anti-entropy, which may be slow, and [large writes](Env::push_write).
-    Bulk,
-}
-
-impl Lane {
-    /// Both lanes.
-    pub const ALL: [Self; 2] = [Self::Data, Self::Bulk];
-}
-
-/// Routes the response to an operation in an outbox.
-#[derive(Clone, Copy, Debug)]
-pub enum Call {
-    /// The operation in `slot` awaits the response, unless the slot's generation has changed.
-    Pending { slot: u32, generation: u32 },
-    /// Fire and forget: a read repair, a Withdraw or a Touch.
-    Repair,
-    /// The replay of a hint.
-    Hint { number: u64 },
-    /// Asks whether a late peer answers promptly on its other connection.
-    Ping { sent: SteadyMs },
-    /// Asks whether the peer has left this core behind during a gap between its ticks.
-    Standing { gap: u32 },
-    /// Part of a sync session.
-    Sync { session: u32 },
-    /// A step of `cluster::finishing`, for the holds of this ballot.
-    Hold { ballot: Version },
-    /// A step of `cluster::batches` that no client waits for.
-    Batch,
-    /// The one request of `repair::pull`.
-    Pull,
-    /// Asks whether waypoints are passed.
-    Passed,
-}
 
 /// A peer's answer to one operation.
 #[derive(Clone, Copy, Debug)]

@@ -3,8 +3,8 @@
 
 use std::ops::Range;
 
+use super::calls::Call;
 use super::continuity::ViewNumber;
-use super::links::Call;
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::outbox::Backlog;
 use crate::commands::AnswerQuery;

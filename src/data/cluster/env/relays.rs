@@ -4,7 +4,7 @@
 //! notice takes one relay. Nobody confirms it: it is repeated several times before it expires.
 
 use super::Env;
-use super::links::{Call, Lane};
+use super::calls::{Call, Lane};
 use crate::cluster::membership::ProcessId;
 use crate::cluster::message::PeerOp;
 use crate::cluster::view::NodeIx;

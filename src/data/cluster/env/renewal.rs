@@ -5,7 +5,7 @@
 use std::cmp::Reverse;
 
 use super::Env;
-use super::links::{Call, Lane};
+use super::calls::{Call, Lane};
 use crate::clock::SteadyMs;
 use crate::cluster::message::{Hashes, PeerOp};
 use crate::cluster::read_lease::READ_LEASE_MS;

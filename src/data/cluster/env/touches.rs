@@ -10,7 +10,7 @@
 //! causes must take them into account. If no frame leaves for a whole tick, they get their own.
 //! They may be lost, and are never forwarded.
 
-use super::links::{Call, Lane};
+use super::calls::{Call, Lane};
 use super::{Env, Stamp};
 use crate::cluster::message::{Entries, Entry, Hashes, PeerOp, put_entry, put_hash};
 use crate::cluster::outbox::{Delivery, Outbox};

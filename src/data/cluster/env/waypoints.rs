@@ -13,7 +13,7 @@ use std::collections::VecDeque;
 
 use hashbrown::HashTable;
 
-use super::links::{Call, Lane};
+use super::calls::{Call, Lane};
 use super::{Config, Env};
 use crate::clock::{SteadyMs, UnixMs, Version};
 use crate::cluster::membership::ProcessId;

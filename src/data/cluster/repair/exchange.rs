@@ -10,6 +10,7 @@
 use std::collections::VecDeque;
 
 use super::floors::{PeerFloor, adopt_floor, compared_digest, rechecked_digest};
+use super::scan::{as_sent, is_large, scan_cost, with_hash};
 use super::serve::HANDED_ITEMS_MAX;
 use super::sweep::Outcome;
 use super::{Repair, Session};
@@ -709,47 +710,6 @@ impl Repair {
             .contents()
             .scan_stored(span, |item| visit(as_sent(env, item, now)));
     }
-}
-
-/// Whether a span has too many keys to scan in one step, and can be halved.
-pub(super) fn is_large(env: &Env, span: Span) -> bool {
-    env.local.shard().contents().stored_len(span) > env.config.span_keys_max
-        && span.halves().is_some()
-}
-
-/// About how many keys a step for this span looks at.
-pub(in crate::cluster) fn scan_cost(env: &Env, span: Span) -> usize {
-    let shard = env.local.shard();
-    // Picking a span's keys from a table takes a look at all of them.
-    let table = shard
-        .contents()
-        .step_from(span.start())
-        .map_or(0, |(_, len)| len);
-    let keys = shard
-        .contents()
-        .stored_len(span)
-        .min(env.config.span_keys_max);
-    keys.max(table)
-}
-
-/// An item as repair sends it. An expired value goes as a tombstone, unless expiries have a listener: the
-/// tombstone would keep all owners from announcing this one.
-fn as_sent<'a>(env: &Env, item: StoredItem<'a>, now: UnixMs) -> StoredItem<'a> {
-    match env.events.follows_expiries(now) {
-        true => item,
-        false => item.as_of(now),
-    }
-}
-
-/// The items with this key hash, [as they are sent](as_sent).
-pub(super) fn with_hash(
-    env: &Env,
-    hash: KeyHash,
-    now: UnixMs,
-) -> impl Iterator<Item = StoredItem<'_>> {
-    let items = env.local.shard().contents().stored_with_hash(hash);
-    let items = items.filter(move |item| KeyHash::of(item.key()) == hash);
-    items.map(move |item| as_sent(env, item, now))
 }
 
 /// The keys of an exchange that the peer has or wants, sorted.

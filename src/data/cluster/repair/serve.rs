@@ -1,8 +1,8 @@
 //! Serves a peer's anti-entropy session. The work for one frame has a [`Budget`].
 
 use super::Repair;
-use super::exchange::{is_large, scan_cost, with_hash};
 use super::floors::{PeerFloor, adopt_floor, compared_digest, deny};
+use super::scan::{is_large, scan_cost, with_hash};
 use crate::clock::{Origin, UnixMs, Version};
 use crate::cluster::env::Env;
 use crate::cluster::local::LocalStore;
