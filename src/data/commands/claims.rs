@@ -6,7 +6,6 @@
 use std::collections::VecDeque;
 
 use super::Command;
-use super::schedule::{Access, EntryId};
 use crate::hash::KeyHash;
 
 /// How many buckets there are at first. They double with the log.
@@ -14,6 +13,19 @@ const BUCKETS_MIN: usize = 64;
 
 /// An empty log keeps room for so many claims.
 const CLAIMS_KEPT: usize = 256;
+
+/// How a request uses its keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Access {
+    /// It does not wait for other reads.
+    Read,
+
+    Write,
+}
+
+/// The number of an entry. Later ones have higher numbers.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct EntryId(pub(super) u64);
 
 /// An entry's use of a key.
 #[derive(Clone, Copy, Debug)]

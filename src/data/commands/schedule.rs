@@ -24,6 +24,7 @@ mod checks;
 mod fronts;
 mod lone;
 
+pub use super::claims::{Access, EntryId};
 pub use fronts::Order;
 pub use lone::Packed;
 
@@ -48,10 +49,6 @@ const ENTRIES_KEPT: usize = 64;
 /// At most so many jobs run as one. They hold a core together.
 const SHARED_JOBS_MAX: usize = 128;
 
-/// The number of an entry. Later ones have higher numbers.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct EntryId(u64);
-
 impl Batch {
     /// For a batch of a schedule.
     #[inline]
@@ -66,15 +63,6 @@ impl CommandId {
     pub fn entry(self) -> EntryId {
         EntryId(self.slot)
     }
-}
-
-/// How a request uses its keys.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Access {
-    /// It does not wait for other reads.
-    Read,
-
-    Write,
 }
 
 /// What a job names, so that other requests can overlap it.
