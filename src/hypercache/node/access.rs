@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use rustls::pki_types::{CertificateDer, UnixTime};
 
-use super::security::Security;
+use super::security::{ListenerKind, Security};
 use super::verifying::{Verifiers, Verifying};
 use crate::auth::{Authenticator, Caller, Decision, Identity, Refusal, Scope};
 use crate::clock::UnixMs;
@@ -26,13 +26,6 @@ const LOGIN_GRACE_MS: u64 = 1000;
 
 /// Requests that come so soon after the first refusal were sent before the client could react to it.
 const REACTION_MS: u64 = 20;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ListenerKind {
-    Client,
-    Management,
-    Peer,
-}
 
 /// Requests that were turned away.
 #[derive(Clone, Copy, Debug, Default)]

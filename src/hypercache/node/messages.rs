@@ -10,7 +10,6 @@ use std::fmt;
 use std::net::IpAddr;
 use std::sync::{Arc, mpsc};
 
-use super::core::PeerFrame;
 use super::core::admin::AdminRequest;
 use super::core::{ClientPort, Exchange, Shed, Visit};
 use super::figures::Topic;
@@ -37,6 +36,28 @@ pub enum Task {
     Subscribers(Box<Exchange>),
     /// A query on the connections of clients.
     Clients(Box<Visit>),
+}
+
+/// Operations of another node for one core, and the answer to them.
+#[derive(Debug)]
+pub struct PeerFrame {
+    pub(super) core: CoreId,
+    pub(super) bytes: Vec<u8>,
+    pub(super) answer: Vec<u8>,
+    pub(super) malformed: bool,
+    pub(super) worked_ns: u64,
+}
+
+impl PeerFrame {
+    pub fn new(core: CoreId, bytes: Vec<u8>) -> Self {
+        Self {
+            core,
+            bytes,
+            answer: Vec::new(),
+            malformed: false,
+            worked_ns: 0,
+        }
+    }
 }
 
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::StartError;
-use super::memory::Memory;
+use super::limits::Memory;
 use super::sockets::Addresses;
 use crate::clock::{Origin, UnixMs};
 use crate::cluster::coordinator::{

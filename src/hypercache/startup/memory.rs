@@ -1,53 +1,23 @@
-//! The memory limit for items, and how it follows a container that is resized while it runs.
+//! How the memory limit for items follows a container that is resized while it runs.
 //!
 //! The main thread reads the cgroup's limit and publishes the result. Each core then resizes its
 //! shard in short steps.
 
 use std::time::{Duration, Instant};
 
+use super::limits::Memory;
 use super::report;
 use super::resident::ResidentWatcher;
 use crate::node::LocalNode;
 use crate::runtime;
-use crate::settings::{MemoryLimit, Settings};
+use crate::settings::MemoryLimit;
 use crate::telemetry::snapshot::MemoryLimits;
 
 /// How often the limit of the process is read.
 pub(super) const LOOK_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Assumed where no memory limit can be read.
-const MEMORY_FALLBACK: u64 = 1 << 30;
-
 /// The kernel rounds a cgroup's limit down to a page, of at most this size.
 const ROUNDING_BYTES: u64 = 64 << 10;
-
-/// Limits in bytes.
-#[derive(Clone, Copy)]
-pub(super) struct Memory {
-    /// `None` where nothing says so.
-    pub(super) process: Option<u64>,
-    /// For all items together.
-    pub(super) items: u64,
-}
-
-impl Memory {
-    pub(super) fn of(settings: &Settings) -> Self {
-        let process = runtime::memory_limit_bytes();
-        let items = settings
-            .memory_limit
-            .bytes_of(process.unwrap_or(MEMORY_FALLBACK));
-        Self { process, items }
-    }
-
-    pub(super) fn publish(self, limits: &MemoryLimits) {
-        limits.items.set(self.items);
-        limits.process.set(self.process.unwrap_or(0));
-        // Until the next look at the resident memory.
-        limits.usable.set(self.process.unwrap_or(u64::MAX));
-        limits.connections_now.set(u64::MAX);
-        limits.connections_max.set(u64::MAX);
-    }
-}
 
 /// The limit for items once the limit of the process has changed from `first` to `now`.
 fn items_limit(setting: MemoryLimit, first: u64, now: u64) -> u64 {

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | this one | the startup sequence |
 //! | [`config`] | derives each component's configuration from the settings |
-//! | [`memory`] | the memory limit, and how it follows the container's |
+//! | [`limits`], [`memory`] | the memory limits, and how they follow the container's |
 //! | [`cpu_quota`] | reports a change of the container's CPU quota |
 //! | [`resident`] | keeps the resident memory within the container |
 //! | [`sockets`] | binds the listeners |
@@ -17,6 +17,7 @@
 
 mod config;
 mod cpu_quota;
+mod limits;
 mod memory;
 mod report;
 mod resident;
@@ -38,7 +39,7 @@ use crate::runtime;
 use crate::settings::Settings;
 use crate::telemetry::otlp::Exporter;
 use crate::telemetry::refusals;
-use memory::Memory;
+use limits::Memory;
 use snapshot::Snapshot;
 use sockets::Sockets;
 

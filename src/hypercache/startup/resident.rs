@@ -16,7 +16,7 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use super::memory::Memory;
+use super::limits::Memory;
 use crate::node::LocalNode;
 use crate::node::messages::CoreMessage;
 use crate::redis::between_large_scripts;

@@ -8,7 +8,8 @@ use crate::collections::patch::HEAD_BYTES;
 use crate::collections::{Collection, Kind, score, type_name};
 use crate::commands::up_to;
 use crate::commands::{Action, Command, Outcome};
-use crate::node::access::{ListenerKind, Session};
+use crate::node::access::Session;
+use crate::node::security::ListenerKind;
 use crate::server::ApiError;
 use crate::store::{Attributes, ValueIn};
 

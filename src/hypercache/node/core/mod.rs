@@ -41,17 +41,16 @@ mod register;
 mod serving;
 mod ticks;
 
-pub use other_cores::PeerFrame;
-
-pub use messaging::pubsub::Exchange;
+pub use messaging::exchange::Exchange;
 pub use observation::ranking::{Client, Shares};
 pub use observation::sampling::Samples;
 pub use other_cores::SCANS_MAX;
 pub use peers::linger::Lingering;
 pub use peers::{address_of, dialing};
 pub use register::{Shed, Visit};
-pub use serving::accept::{ClientPort, OVER_LIMIT_MAX};
+pub use serving::accept::OVER_LIMIT_MAX;
 pub use serving::balance::Balancer;
+pub use serving::client_port::ClientPort;
 
 use std::rc::Rc;
 use std::sync::Arc;

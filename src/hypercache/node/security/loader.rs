@@ -4,12 +4,11 @@ use std::fs::File;
 use std::io::{self, Read};
 use std::sync::Arc;
 
-use super::Security;
+use super::{ListenerKind, Security};
 use crate::auth::mistakes::{TokenMistake, is_surely_path};
 use crate::auth::secret::MacKey;
 use crate::auth::text_file;
 use crate::auth::{Policy, oidc, token_file};
-use crate::node::access::ListenerKind;
 use crate::peers::dialer::{PeerAuth, TlsAuth};
 use crate::peers::token::PeerToken;
 use crate::settings::Settings;

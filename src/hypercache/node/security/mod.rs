@@ -22,11 +22,17 @@ pub use watcher::{Wake, Watcher};
 use std::fmt;
 use std::sync::Arc;
 
-use super::access::ListenerKind;
 use super::verifying::TokenVerifier;
 use crate::auth::Policy;
 use crate::peers::dialer::PeerAuth;
 use crate::tls::{ClientVerifier, ServerTls};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ListenerKind {
+    Client,
+    Management,
+    Peer,
+}
 
 /// Everything that decides who is let in.
 #[derive(Clone)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Messaging;
-use super::pubsub::Request;
+use super::exchange::Request;
 use crate::cluster::key_events::{Choice, Listeners, Notice};
 use crate::cluster::membership::State;
 use crate::cluster::pubsub::StreamId;

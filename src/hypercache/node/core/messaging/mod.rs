@@ -1,6 +1,7 @@
 //! What reaches clients unasked: published messages, key events and invalidations.
 
 mod earlier_writes;
+pub mod exchange;
 mod key_events;
 pub mod pubsub;
 mod redirects;

@@ -12,24 +12,23 @@ use std::task::{Poll, Waker};
 use std::time::Duration;
 
 use super::Messaging;
+use super::exchange::{Exchange, Request, Tally};
 use crate::budget::ConnectionBudget;
 use crate::cluster::coordinator::Lane;
-use crate::cluster::key_events::Notice;
 use crate::cluster::membership::State;
 use crate::cluster::pubsub::{
-    Broadcast, BroadcastLimits, Census, Counts, Frame, Messages, Question, Sequence, StreamId,
-    Streams,
+    Broadcast, BroadcastLimits, Census, Counts, Messages, Question, Sequence, StreamId, Streams,
 };
-use crate::cluster::tracking::Relay;
 use crate::cluster::view::Node;
 use crate::cluster::{NodeIx, View};
 use crate::commit_order::Ticket;
 use crate::hash::CoreId;
-use crate::node::access::{ListenerKind, Session};
+use crate::node::access::Session;
 use crate::node::core::connection::ConnectionState;
 use crate::node::core::env::Env;
 use crate::node::core::peers::PeerTasks;
 use crate::node::messages::Task;
+use crate::node::security::ListenerKind;
 use crate::peers::{LISTENERS_PATH, MESSAGES_PATH, RELAYS_PATH, SUBSCRIPTIONS_PATH};
 use crate::redis::cluster::scope::CensusScope;
 use crate::redis::messaging::Broker;
@@ -49,36 +48,6 @@ const WORK_PER_TURN: usize = 256 << 10;
 
 /// With fewer subscriptions on a core, a delivery is too little work to read the clock for.
 const TIMED_SUBSCRIPTIONS_MIN: u64 = 16;
-
-/// What a core can be asked about its subscribers.
-#[derive(Clone, Debug)]
-pub enum Request {
-    /// Deliver the messages of a publisher on this node.
-    Deliver(Arc<Messages>),
-    /// Deliver what is new in a frame of another node.
-    Receive(Arc<Frame>),
-    Count(Arc<Question>),
-    /// Note which key events another core wants. All cores get this request and the next.
-    Hear(Arc<Notice>),
-    /// Deliver redirected invalidations. The one count tells whether their target has got them.
-    Relay(Arc<Relay>),
-}
-
-/// The answer of one core, or the sum of several.
-#[derive(Debug, Default)]
-pub struct Tally {
-    pub counts: Counts,
-    pub census: Census,
-    /// For measuring only: how long the deliveries have taken.
-    worked_ns: u64,
-}
-
-/// A request on its way to another core, and back with the answer.
-#[derive(Debug)]
-pub struct Exchange {
-    pub request: Request,
-    pub tally: Tally,
-}
 
 /// The pub/sub state of one core.
 pub(super) struct PubSub {

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use super::Messaging;
-use super::pubsub::Request;
+use super::exchange::Request;
 use crate::cluster::NodeIx;
 use crate::cluster::pubsub::StreamId;
 use crate::cluster::tracking::Relay;

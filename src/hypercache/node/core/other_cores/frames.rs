@@ -5,34 +5,14 @@ use std::rc::Rc;
 use super::OtherCores;
 use crate::cluster::coordinator::Lane;
 use crate::cluster::message::{self, Malformed};
-use crate::hash::CoreId;
-use crate::node::access::{ListenerKind, Session};
+use crate::node::access::Session;
 use crate::node::core::connection::ConnectionState;
 use crate::node::core::env::Env;
-use crate::node::messages::Task;
+use crate::node::messages::{PeerFrame, Task};
+use crate::node::security::ListenerKind;
 use crate::telemetry::work::Work;
 
-/// Operations of another node for one core, and the answer to them.
-#[derive(Debug)]
-pub struct PeerFrame {
-    pub(in crate::node::core) core: CoreId,
-    pub(in crate::node::core) bytes: Vec<u8>,
-    pub(in crate::node::core) answer: Vec<u8>,
-    pub(in crate::node::core) malformed: bool,
-    pub(in crate::node::core) worked_ns: u64,
-}
-
 impl PeerFrame {
-    pub fn new(core: CoreId, bytes: Vec<u8>) -> Self {
-        Self {
-            core,
-            bytes,
-            answer: Vec::new(),
-            malformed: false,
-            worked_ns: 0,
-        }
-    }
-
     pub(in crate::node::core) fn execute(&mut self, env: &Env) {
         let (began, now) = env.meter.now();
         let served = (env.cluster.borrow_mut()).handle_frame(&self.bytes, now, &mut self.answer);

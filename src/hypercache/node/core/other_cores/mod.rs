@@ -14,8 +14,6 @@
 
 mod frames;
 
-pub use frames::PeerFrame;
-
 use std::rc::Rc;
 use std::time::Duration;
 

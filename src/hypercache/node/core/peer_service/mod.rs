@@ -17,9 +17,8 @@ use std::sync::atomic::Ordering;
 
 use super::connection::ConnectionState;
 use super::env::Env;
-use super::messaging::pubsub;
+use super::messaging::exchange;
 use super::observation::costs::FrameWork;
-use super::other_cores::PeerFrame;
 use crate::auth::Scope;
 use crate::budget::ConnectionBudget;
 use crate::cluster::membership::ProcessId;
@@ -30,7 +29,7 @@ use crate::hash::{CoreCount, CoreId};
 use crate::http::{Connection, Head, Method, Status};
 use crate::keyspace::scan;
 use crate::node::figures::{Figures, Topic};
-use crate::node::messages::ControlMessage;
+use crate::node::messages::{ControlMessage, PeerFrame};
 use crate::peers::receiver::{NAME, SEED, SOUGHT, seed_hash};
 use crate::peers::{KEYS_NAME, KEYS_PARAMETERS, KEYS_RECEIVER, RECEIVER, SENDER, head, token};
 use crate::runtime::oneshot;
@@ -60,7 +59,7 @@ pub enum PeerJob {
     Membership(Vec<u8>, Option<IpAddr>),
     Keys(scan::Request),
     /// A request for the cores that have subscribers, and its length.
-    Subscribers(pubsub::Request, usize),
+    Subscribers(exchange::Request, usize),
     CloseClients(Box<Filter>),
     Report(Topic),
     Drain,
@@ -342,7 +341,7 @@ impl PeerService {
                 answer.await.map_err(malformed)
             }
             PeerJob::Subscribers(request, _) => {
-                let is_question = matches!(request, pubsub::Request::Count(_));
+                let is_question = matches!(request, exchange::Request::Count(_));
                 let tally = self
                     .listener
                     .messaging

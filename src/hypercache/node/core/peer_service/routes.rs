@@ -7,7 +7,7 @@ use crate::commit_order::unsent;
 use crate::hash::{CoreCount, CoreId};
 use crate::http::Method;
 use crate::node::core::env::Env;
-use crate::node::core::messaging::pubsub::Request;
+use crate::node::core::messaging::exchange::Request;
 use crate::node::figures::Topic;
 use crate::peers::{
     CHANGES_PATH, CLOSE_CLIENTS_PATH, DRAIN_PATH, KEYS_PATH, LISTENERS_PATH, MAP_READS_PATH,

@@ -6,12 +6,14 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use super::Serving;
+use super::client_port::ClientPort;
 use super::key_service::Clients;
 use crate::hash::CoreId;
-use crate::node::access::{ListenerKind, Session};
+use crate::node::access::Session;
 use crate::node::core::connection::Source;
 use crate::node::limits;
 use crate::node::messages::CoreMessage;
+use crate::node::security::ListenerKind;
 use crate::redis::cluster::{Port, Routing};
 use crate::runtime::{
     self, CHOSEN_PORTS, Deadlines, Listener, Party, Stream, Timeouts, Transport, Watch,
@@ -41,26 +43,6 @@ const TOO_MANY_CONNECTIONS: &[u8] = b"HTTP/1.1 503 Service Unavailable\r\n\
     Content-Type: application/json\r\nContent-Length: 61\r\nRetry-After: 1\r\n\
     Connection: close\r\n\r\n\
     {\"error\":\"too many connections; try again\",\"code\":\"INTERNAL\"}";
-
-/// A port that clients connect to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ClientPort {
-    Http,
-    Redis,
-    /// One for clients of Redis Cluster.
-    Cluster(Port),
-    Memcached,
-}
-
-impl ClientPort {
-    fn protocol(self) -> ClientProtocol {
-        match self {
-            Self::Http => ClientProtocol::Http,
-            Self::Redis | Self::Cluster(_) => ClientProtocol::Redis,
-            Self::Memcached => ClientProtocol::Memcached,
-        }
-    }
-}
 
 pub(super) fn over_limit_deadlines(timeouts: Timeouts) -> Rc<Deadlines> {
     Deadlines::new(Timeouts {

@@ -2,7 +2,7 @@
 //!
 //! | file | what it does |
 //! |---|---|
-//! | [`accept`] | accepts clients |
+//! | [`accept`] | accepts clients, on each [`client_port`] |
 //! | [`key_service`] | serves a connection of any protocol; [`http_service`] adds the steps of HTTP |
 //! | [`pipelines`] | runs the commands that a connection's schedule starts |
 //! | [`jobs`] | runs requests of several steps, with [`listing`] and [`clearing`] |
@@ -12,6 +12,7 @@
 pub mod accept;
 pub mod balance;
 mod clearing;
+pub mod client_port;
 mod http_service;
 mod jobs;
 mod key_service;
