@@ -147,10 +147,12 @@ impl Quorum {
         }
     }
 
+    /// Returns the slot in which `work` waits.
     #[inline(always)]
-    fn wait(&mut self, env: &mut Env, place: (usize, usize), work: Work) {
+    fn wait(&mut self, env: &mut Env, place: (usize, usize), work: Work) -> usize {
         let slot = env.operations.wait(place, Runner::Quorum);
         self.put(slot, work);
+        slot
     }
 
     /// Ends a slot's operation, unless it is a read that goes on to request a lease.

@@ -123,7 +123,9 @@ impl Quorum {
         }
         here.env.operations.batches[batch] = Some(held);
         match grantor {
-            Grantor::There => self.wait(here.env, (batch, index), Work::Lease(work)),
+            Grantor::There => {
+                self.wait(here.env, (batch, index), Work::Lease(work));
+            }
             _ => here.env.operations.count_completed(batch),
         }
     }

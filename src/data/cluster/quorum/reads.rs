@@ -11,8 +11,8 @@ use std::mem::replace;
 use super::{Quorum, Work};
 use crate::clock::{Origin, SteadyMs, UnixMs};
 use crate::cluster::env::{
-    Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, Link, PeerAnswer, Runner, Stamp, Targets,
-    found, is_ballot,
+    Best, BestBody, COLLECTED_BYTES_MAX, Call, Env, Lane, Link, PeerAnswer, Stamp, Targets, found,
+    is_ballot,
 };
 use crate::cluster::message::{Answer, Held, HeldBody, PeerOp, QueryOp, Refusal, WriteOp};
 use crate::cluster::replica::{Here, Replica};
@@ -124,8 +124,7 @@ impl Quorum {
                 needed: work.needed,
             });
         }
-        let slot = env.operations.wait(place, Runner::Quorum);
-        self.put(slot, Work::Collect(work));
+        let slot = self.wait(env, place, Work::Collect(work));
         if lacks_owners {
             env.operations.wait_for_rosters(slot);
         }
