@@ -129,7 +129,6 @@ pub struct RoughKeys(u64);
 
 impl RoughKeys {
     pub const NONE: Self = Self(0);
-    pub const ALL: Self = Self(u64::MAX);
 
     #[inline]
     pub fn of(hash: KeyHash) -> Self {
