@@ -534,7 +534,6 @@ impl WriteBacklog {
 pub struct CoreBudget {
     queue: RefCell<MemoryQueue>,
     working_queue: RefCell<MemoryQueue>,
-    job_queue: RefCell<MemoryQueue>,
     backlog: RefCell<WriteBacklog>,
     budget: Arc<Budget>,
     granted: Cell<usize>,
@@ -552,7 +551,6 @@ impl CoreBudget {
             budget,
             queue: RefCell::default(),
             working_queue: RefCell::default(),
-            job_queue: RefCell::default(),
             backlog: RefCell::default(),
             granted: Cell::new(0),
             held: Cell::new(0),
@@ -655,11 +653,6 @@ impl CoreBudget {
     /// Those that wait for [`working`] memory.
     pub fn working_queue(&self) -> RefMut<'_, MemoryQueue> {
         self.working_queue.borrow_mut()
-    }
-
-    /// The requests that have arrived, and wait for the memory of their many small items.
-    pub fn job_queue(&self) -> RefMut<'_, MemoryQueue> {
-        self.job_queue.borrow_mut()
     }
 
     #[inline]

@@ -38,7 +38,6 @@ use std::task::{Context, Poll};
 
 use super::hosts::Hosts;
 use super::input::{INPUT_BYTES_IDLE, Input, Read};
-use super::memory_queue::wait_to_run;
 use super::pipeline::{Format, LaterWrite, Lone, LongBody, PIPELINE_BYTES_KEPT};
 use super::pushes::Pushes;
 use super::{ApiError, Pipeline, Responses};
@@ -547,13 +546,9 @@ impl<S: Service, P: Protocol<S>, T: Transport> Connection<S, P, T> {
         pipeline
     }
 
-    /// Does a job, unless memory stays over budget; false if no more requests are to be handled.
+    /// Does a job, unless memory is over budget; false if no more requests are to be handled.
     async fn run(&mut self, job: S::Job, pipeline: &mut Pipeline<S::Format>) -> bool {
         let weight = self.service.weight(&job);
-        if !self.budget.has_room_for(weight) {
-            // Boxed, or each idle connection would reserve memory for it.
-            Box::pin(wait_to_run(&self.budget, weight)).await;
-        }
         if let Err(over) = self.budget.admit(weight) {
             // Its request has left the input.
             let error = ApiError::from(over);

@@ -72,6 +72,11 @@ pub trait HttpService: Service {
     fn admit(&self, state: &Self::State, head: &Head<'_>, route: Self::Route<'_>)
     -> AccessDecision;
 
+    /// Whether the body of such a request may have many small items, which take several times its size.
+    fn may_have_items(&self, _method: Method) -> bool {
+        false
+    }
+
     /// Whether the connection closes after the response to this request, which `is_pipelined` if it overlaps another.
     fn closes_after_response(&self, _is_pipelined: bool) -> bool {
         false
@@ -200,10 +205,14 @@ impl<S: HttpService> Protocol<S> for Http {
                 // The body of a refused request is not waited for.
                 (None, AccessDecision::Denied(error)) => return Next::Refuse(error.clone()),
                 (None, AccessDecision::Open) => (Cow::default(), head.len, false),
-                (None, _) => match self.begin_body(head.len, head.body, input) {
-                    Some(next) => return next,
-                    None => continue,
-                },
+                (None, _) => {
+                    let (len, body) = (head.len, head.body);
+                    input.has_items = service.may_have_items(head.method);
+                    match self.begin_body(len, body, input) {
+                        Some(next) => return next,
+                        None => continue,
+                    }
+                }
             };
             let is_pipelined = consumed < input.unread().len() || pipeline.follows_others();
             let keep_alive = keep_alive && !service.closes_after_response(is_pipelined);

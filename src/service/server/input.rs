@@ -46,12 +46,22 @@ const INPUT_GROWTH_MAX: usize = 256 << 10;
 /// A request takes so many times its size until it ends: in the input, in a job, and in commands.
 const REQUEST_COPIES: usize = 3;
 
+/// A request of many small items takes up to so many times its size for them, and up to what 10,000 do.
+const ITEM_EXPANSION: usize = 32;
+const ITEMS_BYTES_MAX: usize = 3 << 20;
+
 /// How long in all the turn of a request in [parts](Rest::Parts) waits for its client, before the request pauses.
 const PAUSE_AFTER: Duration = Duration::from_millis(20);
 
 /// What a request of `bytes` reserves. A turn finds about a quarter of the limit free.
 fn reservation(budget: &ConnectionBudget, bytes: usize) -> usize {
     (REQUEST_COPIES * bytes).min(budget.core().budget().limit() / 4)
+}
+
+/// The same if it may have many small items.
+fn reservation_with_items(budget: &ConnectionBudget, bytes: usize) -> usize {
+    let items_bytes = (ITEM_EXPANSION * bytes).min(ITEMS_BYTES_MAX);
+    reservation(budget, bytes + items_bytes / REQUEST_COPIES)
 }
 
 /// Waits for the node, for which a request is not timed. A wait that ends at once leaves the timeout running, or a
@@ -107,6 +117,8 @@ pub struct Input {
     /// Whether the rest of the next request is being read, past any [backlog](super::backlog).
     has_entered: bool,
     pub rest: Rest,
+    /// Whether the body that is arriving may be a batch.
+    pub(super) has_items: bool,
     /// What is left of [`PAUSE_AFTER`] in this turn.
     pause_in_us: u32,
     /// If the connection has had a turn: how much of its transaction was queued at the last look.
@@ -165,6 +177,7 @@ impl Input {
         self.has_waited = false;
         self.is_held_back = false;
         self.has_entered = false;
+        self.has_items = false;
         self.timed = false;
     }
 
@@ -414,7 +427,9 @@ impl Input {
         {
             return true;
         }
-        let has_room = !budget.needs_turn(self.passing(), (REQUEST_COPIES - 1) * bytes, 0);
+        // Only parsing shows its items, and then it is too late to wait.
+        let has_room = !budget.needs_turn(self.passing(), (REQUEST_COPIES - 1) * bytes, 0)
+            && budget.has_room_for(reservation_with_items(budget, bytes));
         if has_room {
             budget.reserve(budget.held() + reservation(budget, bytes));
         }
@@ -459,7 +474,10 @@ impl Input {
                 Rest::Arguments => known.max(self.body_bytes_max),
                 Rest::Short | Rest::Parts => known,
             };
-            budget.reserve(reservation(budget, likely));
+            budget.reserve(match self.has_items {
+                true => reservation_with_items(budget, likely),
+                false => reservation(budget, likely),
+            });
             if self.rest == Rest::Parts {
                 self.reserve_for_parts(budget);
             }

@@ -10,9 +10,7 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use crate::budget::working::{WorkingGrant, Writing};
-use crate::budget::{
-    ConnectionBudget, CoreBudget, MemoryQueue, OverBudget, Passing, SMALL_BYTES_MAX,
-};
+use crate::budget::{ConnectionBudget, CoreBudget, MemoryQueue, Passing};
 use crate::runtime;
 
 const STUCK_AFTER: Duration = Duration::from_secs(2);
@@ -40,40 +38,36 @@ impl MemoryTurn<'_> {
     /// Waits until `bytes` more would fit. Returns false if memory is stuck.
     pub async fn wait_for_room(&self, bytes: usize) -> bool {
         let budget = self.0;
-        wait_until(budget, bytes, || budget.has_room_for_turn(bytes)).await
-    }
-}
-
-/// Waits until `bytes` more have room. Returns false if memory is stuck.
-async fn wait_until(budget: &CoreBudget, bytes: usize, has_room: impl Fn() -> bool) -> bool {
-    let mut stuck_after = match budget.budget().is_soft() {
-        true => SOFT_STUCK_AFTER,
-        false => STUCK_AFTER,
-    };
-    let mut least = usize::MAX;
-    let mut progress = budget.budget().progress();
-    let [mut since, mut helped_at] = [Instant::now(); 2];
-    while !has_room() {
-        let taken = budget.budget().taken();
-        let before = std::mem::replace(&mut progress, budget.budget().progress());
-        if taken < least || progress != before {
-            since = Instant::now();
-            if taken < least || budget.will_have_room_for_turn(bytes) {
-                (least, helped_at) = (least.min(taken), since);
+        let mut stuck_after = match budget.budget().is_soft() {
+            true => SOFT_STUCK_AFTER,
+            false => STUCK_AFTER,
+        };
+        let mut least = usize::MAX;
+        let mut progress = budget.budget().progress();
+        let [mut since, mut helped_at] = [Instant::now(); 2];
+        while !budget.has_room_for_turn(bytes) {
+            let taken = budget.budget().taken();
+            let before = std::mem::replace(&mut progress, budget.budget().progress());
+            if taken < least || progress != before {
+                since = Instant::now();
+                if taken < least || budget.will_have_room_for_turn(bytes) {
+                    (least, helped_at) = (least.min(taken), since);
+                }
             }
+            if budget.budget().is_working() || budget.budget().has_large_job() {
+                stuck_after = WORKING_STUCK_AFTER;
+            }
+            let is_in_vain =
+                since.elapsed() >= stuck_after || helped_at.elapsed() >= BUSY_STUCK_AFTER;
+            if budget.queue().is_stuck || is_in_vain {
+                budget.queue().is_stuck = true;
+                return false;
+            }
+            runtime::sleep(CHECK_EVERY).await;
         }
-        if budget.budget().is_working() || budget.budget().has_large_job() {
-            stuck_after = WORKING_STUCK_AFTER;
-        }
-        let is_in_vain = since.elapsed() >= stuck_after || helped_at.elapsed() >= BUSY_STUCK_AFTER;
-        if budget.queue().is_stuck || is_in_vain {
-            budget.queue().is_stuck = true;
-            return false;
-        }
-        runtime::sleep(CHECK_EVERY).await;
+        budget.queue().is_stuck = false;
+        true
     }
-    budget.queue().is_stuck = false;
-    true
 }
 
 impl Drop for MemoryTurn<'_> {
@@ -111,21 +105,6 @@ pub async fn wait_to_work(budget: &CoreBudget, bytes: usize) -> WorkingGrant {
             return grant;
         }
         runtime::sleep(CHECK_EVERY).await;
-    }
-}
-
-/// Waits for the memory of a request's job, unless that is small or can never fit. The future must not be dropped while
-/// the core runs.
-///
-/// Such requests have had their turns, and may hold all that the next turn waits for. So they have a queue of their own,
-/// and use the room above that.
-pub async fn wait_to_run(memory: &ConnectionBudget, weight: usize) {
-    let budget = memory.core();
-    let may_fit = budget.budget().refusal(memory.held() + weight) == OverBudget::Node;
-    if weight > SMALL_BYTES_MAX && may_fit {
-        reach_front(|| budget.job_queue()).await;
-        wait_until(budget, weight, || memory.has_room_for(weight)).await;
-        budget.job_queue().leave();
     }
 }
 

@@ -232,8 +232,7 @@ impl Core {
         budget.set_lent(shard.loans().bytes());
         counters.buffered_bytes.set(budget.held() as u64);
         counters.requests_over_budget.set(budget.refused());
-        let waits = budget.queue().entered() + budget.job_queue().entered();
-        counters.memory_waits.set(waits);
+        counters.memory_waits.set(budget.queue().entered());
         let working_waits = budget.working_queue().entered();
         counters.working_memory_waits.set(working_waits);
         let refused = self.env.access.refused();

@@ -53,6 +53,10 @@ impl HttpService for Clients<HttpFormat> {
         admit(route.scope())
     }
 
+    fn may_have_items(&self, method: Method) -> bool {
+        method == Method::Post
+    }
+
     #[inline]
     fn closes_after_response(&self, is_pipelined: bool) -> bool {
         let profile = &self.profile;
