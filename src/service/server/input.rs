@@ -428,10 +428,14 @@ impl Input {
             return true;
         }
         // Only parsing shows its items, and then it is too late to wait.
+        let needed = match budget.core().is_crowded() {
+            true => reservation_with_items(budget, bytes),
+            false => reservation(budget, bytes),
+        };
         let has_room = !budget.needs_turn(self.passing(), (REQUEST_COPIES - 1) * bytes, 0)
-            && budget.has_room_for(reservation_with_items(budget, bytes));
+            && budget.has_room_for(needed);
         if has_room {
-            budget.reserve(budget.held() + reservation(budget, bytes));
+            budget.reserve(budget.held() + needed);
         }
         has_room
     }
