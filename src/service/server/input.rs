@@ -58,9 +58,12 @@ fn reservation(budget: &ConnectionBudget, bytes: usize) -> usize {
     (REQUEST_COPIES * bytes).min(budget.core().budget().limit() / 4)
 }
 
-/// The same if it may have many small items.
+/// The same if it may have many small items. Those of peers have the room above their soft limit.
 fn reservation_with_items(budget: &ConnectionBudget, bytes: usize) -> usize {
-    let items_bytes = (ITEM_EXPANSION * bytes).min(ITEMS_BYTES_MAX);
+    let items_bytes = match budget.core().budget().is_soft() {
+        true => 0,
+        false => (ITEM_EXPANSION * bytes).min(ITEMS_BYTES_MAX),
+    };
     reservation(budget, bytes + items_bytes / REQUEST_COPIES)
 }
 
@@ -427,10 +430,10 @@ impl Input {
         {
             return true;
         }
-        // Only parsing shows its items, and then it is too late to wait.
-        let needed = match budget.core().is_crowded() {
-            true => reservation_with_items(budget, bytes),
-            false => reservation(budget, bytes),
+        // Only parsing shows its items, and then it is too late to wait. A transaction would keep their room for long.
+        let needed = match self.rest == Rest::Parts && !budget.core().is_crowded() {
+            true => reservation(budget, bytes),
+            false => reservation_with_items(budget, bytes),
         };
         let has_room = !budget.needs_turn(self.passing(), (REQUEST_COPIES - 1) * bytes, 0)
             && budget.has_room_for(needed);
@@ -478,7 +481,7 @@ impl Input {
                 Rest::Arguments => known.max(self.body_bytes_max),
                 Rest::Short | Rest::Parts => known,
             };
-            budget.reserve(match self.has_items {
+            budget.reserve(match self.has_items || self.may_be_whole() {
                 true => reservation_with_items(budget, likely),
                 false => reservation(budget, likely),
             });
