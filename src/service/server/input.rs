@@ -47,8 +47,8 @@ const INPUT_GROWTH_MAX: usize = 256 << 10;
 const REQUEST_COPIES: usize = 3;
 
 /// A request of many small items takes up to so many times its size for them, and up to what 10,000 do.
-const ITEM_EXPANSION: usize = 32;
-const ITEMS_BYTES_MAX: usize = 3 << 20;
+const ITEM_EXPANSION: usize = 64;
+const ITEMS_BYTES_MAX: usize = 4 << 20;
 
 /// How long in all the turn of a request in [parts](Rest::Parts) waits for its client, before the request pauses.
 const PAUSE_AFTER: Duration = Duration::from_millis(20);
@@ -430,10 +430,16 @@ impl Input {
         {
             return true;
         }
-        // Only parsing shows its items, and then it is too late to wait. A transaction would keep their room for long.
-        let needed = match self.rest == Rest::Parts && !budget.core().is_crowded() {
-            true => reservation(budget, bytes),
-            false => reservation_with_items(budget, bytes),
+        // Only parsing shows its items, and then it is too late to wait.
+        let may_have_items = match self.rest {
+            Rest::Short => self.has_items || self.needed == 0,
+            Rest::Arguments => true,
+            // A transaction would keep their room for long.
+            Rest::Parts => budget.core().is_crowded(),
+        };
+        let needed = match may_have_items {
+            true => reservation_with_items(budget, bytes),
+            false => reservation(budget, bytes),
         };
         let has_room = !budget.needs_turn(self.passing(), (REQUEST_COPIES - 1) * bytes, 0)
             && budget.has_room_for(needed);
