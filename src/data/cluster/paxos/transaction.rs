@@ -67,8 +67,8 @@ use crate::namespace::is_record;
 
 /// No follower joins a group that has so many keys, or requests of this size. A group that outlasts its turn loses its
 /// holds to the next node, and a node whose groups do so again and again starves.
-const SHARED_KEYS_MAX: usize = 1024;
-const SHARED_BYTES_MAX: usize = 512 << 10;
+const GROUP_KEYS_MAX: usize = 1024;
+const GROUP_BYTES_MAX: usize = 512 << 10;
 
 /// A transaction that only takes its turn on a key, or on none.
 #[derive(Debug)]
@@ -213,7 +213,7 @@ impl Transaction {
                 }
                 bytes += member.request_bytes();
                 self.members.push(member);
-                let is_full = self.keys.len() >= SHARED_KEYS_MAX || bytes >= SHARED_BYTES_MAX;
+                let is_full = self.keys.len() >= GROUP_KEYS_MAX || bytes >= GROUP_BYTES_MAX;
                 if is_full || !self.obstacles.allow_followers() {
                     break;
                 }
