@@ -17,6 +17,8 @@ pub enum Branch {
     ShareFollowersWrite,
     ShareReadOfTag,
     ReadJointlyAgain,
+    ReadBesideOneBusyKey,
+    ReadJointlyAsTransaction,
     AwaitWaypoint,
     PutOffForWaypoint,
     RepeatReadOfRun,

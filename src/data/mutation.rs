@@ -50,6 +50,8 @@ pub enum Mutation {
     PlainWritePassesHold,
     /// A read of several keys is not repeated, although an item was stored after it began.
     TrustYoungItems,
+    /// Such a read takes one young item for harmless, without looking at its other keys again.
+    TrustOneYoungItem,
     /// A hold ends by time.
     HoldLapses,
     /// A new owner copies from owners that have older holds.
@@ -568,9 +570,10 @@ impl Mutation {
     ];
 
     /// The faults that the simulation of whole requests finds.
-    pub const OF_REQUESTS: [Self; 11] = [
+    pub const OF_REQUESTS: [Self; 12] = [
         Self::TrustYoungItems,
         Self::OvertakePutOff,
+        Self::TrustOneYoungItem,
         Self::ForgetPutOff,
         Self::StartBehindPutOff,
         Self::ReleaseAhead,

@@ -1,18 +1,19 @@
-//! Reads the keys of a [joint read](crate::server::pipeline::ReadAgain) again, as one transaction that writes nothing.
+//! Reads the keys of a [joint read](crate::server::pipeline::ReadAgain) again: with further `tries`, or else as a `snapshot`.
+
+mod snapshot;
+mod tries;
 
 use std::any::Any;
-use std::sync::Arc;
 
-use super::job::{IfOverBudget, Job, Steps};
+use self::tries::{Try, Unsettled};
+use super::job::{self, IfOverBudget, Job, Steps};
 use super::keyspace::batch::ITEM_BYTES;
-use super::update::Shared;
-use crate::clock::{Origin, UnixMs};
-use crate::commands::change::Present;
-use crate::commands::transaction::{Transact, Writes};
-use crate::commands::{Consistency, Found, Outcome};
-use crate::server::pipeline::{Format, JOINT_KEYS_MAX, ReadAgain, StoredKeys};
+use crate::branches::{Branch, reached};
+use crate::clock::UnixMs;
+use crate::commands::{Consistency, Outcome};
+use crate::server::pipeline::{FirstTry, Format, JOINT_KEYS_MAX, ReadAgain, StoredKeys};
 use crate::server::{Context, Responses};
-use crate::store::{Attributes, ValueView};
+use crate::store::ValueView;
 use crate::telemetry::latency::Operation;
 
 /// The values of a joint read may exceed the value limit by so much. Larger ones are not read again.
@@ -55,93 +56,48 @@ impl Check {
     }
 }
 
-type Item = Found<Box<[u8]>>;
-
-#[derive(Debug)]
-struct Snapshot {
-    keys: StoredKeys,
-    bytes_max: usize,
-    heeds_waypoints: bool,
-    /// One for each key that can exist. `None` if they have grown too large.
-    items: Shared<Option<Vec<Option<Item>>>>,
-}
-
-impl Transact for Snapshot {
-    fn keys(&self, visit: &mut dyn FnMut(&[u8], bool)) {
-        let keys = self.keys.iter().filter(|key| !key.is_empty());
-        keys.for_each(|key| visit(key, true));
-    }
-
-    fn decide(&self, items: &[Option<Present<'_>>], _: UnixMs) -> Option<Writes> {
-        let copy = |item: &Present<'_>| Found {
-            value: item.value.into(),
-            attributes: (item.attributes != Attributes::NONE)
-                .then(|| item.attributes.bytes().into()),
-            version: item.version,
-            origin: item.origin.unwrap_or(Origin::DENIAL),
-            expires_at: item.expires_at,
-        };
-        let bytes: usize = items.iter().flatten().map(|it| it.value.len()).sum();
-        let copies = items.iter().map(|it| it.as_ref().map(copy));
-        *self.items.get() = (bytes <= self.bytes_max).then(|| copies.collect());
-        Some(Writes::new())
-    }
-
-    fn may_write(&self, _: usize) -> bool {
-        false
-    }
-
-    fn only_reads(&self) -> bool {
-        true
-    }
-
-    fn heeds_waypoints(&self) -> bool {
-        self.heeds_waypoints
-    }
-}
-
-/// The items of keys, at one moment.
-struct Items {
-    snapshot: Arc<Snapshot>,
-    items: Vec<Option<Item>>,
+/// The items of the keys that can exist, at one moment.
+enum Items {
+    Read(Try),
+    Held(Vec<Option<snapshot::Item>>),
 }
 
 impl Items {
-    /// `None` if they are too large, or if owners have failed. `bytes` is the expected size of the values.
+    /// `None` if they are too large, or if owners have failed.
     async fn read<F>(
-        keys: StoredKeys,
-        bytes: usize,
-        (level, heeds_waypoints): (Consistency, bool),
+        first: &FirstTry,
+        level: Consistency,
         steps: &mut Steps<'_, F>,
     ) -> Option<Self> {
         let context = steps.core.context();
-        fits(keys.iter().count(), bytes, &context).then_some(())?;
-        let snapshot = Arc::new(Snapshot {
-            keys,
-            bytes_max: bytes_max(&context),
-            heeds_waypoints,
-            items: Shared::default(),
-        });
+        let bytes_max = bytes_max(&context);
+        fits(first.keys.iter().count(), first.bytes, &context).then_some(())?;
+        let level = match tries::settle(first, level, steps).await {
+            Ok(read) => return Some(Self::Read(read)),
+            // At ONE, the transaction would begin with the same tries.
+            Err(Unsettled::Outrun) if level == Consistency::One => Consistency::Quorum,
+            Err(_) => level,
+        };
+        reached(Branch::ReadJointlyAsTransaction);
         let mut memory = steps.memory();
-        memory.hold(2 * bytes);
-        let outcome = steps.transact(Arc::clone(&snapshot) as _, level).await;
-        matches!(outcome, Outcome::Stored(_)).then_some(())?;
-        let items = snapshot.items.get().take()?;
-        Some(Self { snapshot, items })
+        memory.hold(2 * first.bytes);
+        // Boxed, or every try would pay for its size.
+        let items = Box::pin(snapshot::read(first, level, bytes_max, steps)).await;
+        items.map(Self::Held)
     }
 
-    fn outcomes(&self) -> impl Iterator<Item = (&[u8], Outcome<ValueView<'_>>)> {
-        let mut items = self.items.iter();
-        self.snapshot.keys.iter().map(move |key| {
-            let item = (!key.is_empty()).then(|| items.next()?.as_ref()).flatten();
-            let found = item.map(|item| Found {
-                value: ValueView::Bytes(&item.value),
-                attributes: item.attributes.as_deref().map(ValueView::Bytes),
-                version: item.version,
-                origin: item.origin,
-                expires_at: item.expires_at,
-            });
-            (key, found.map_or(Outcome::Missing, Outcome::Found))
+    fn outcomes<'a>(
+        &'a self,
+        keys: &'a StoredKeys,
+    ) -> impl Iterator<Item = (&'a [u8], Outcome<ValueView<'a>>)> {
+        let mut numbers = 0..;
+        keys.iter().map(move |key| {
+            let outcome = match ((!key.is_empty()).then(|| numbers.next()).flatten(), self) {
+                (None, _) => Outcome::Missing,
+                (Some(it), Self::Read(read)) => job::outcome(&read.fanout, read.asked[it]),
+                (Some(it), Self::Held(items)) => snapshot::outcome(&items[it]),
+            };
+            (key, outcome)
         })
     }
 }
@@ -152,28 +108,25 @@ pub fn again<F: Format>(formats: [F; 2], level: Consistency) -> ReadAgain<F> {
     ReadAgain {
         formats,
         level,
-        heeds_waypoints: false,
         job,
     }
 }
 
-fn job<F: Format>(again: ReadAgain<F>, keys: StoredKeys, bytes: usize) -> Box<dyn Any> {
-    let count = keys.iter().count();
-    let weight = 2 * keys.bytes() + count * ITEM_BYTES;
+fn job<F: Format>(again: ReadAgain<F>, first: FirstTry) -> Box<dyn Any> {
+    let count = first.keys.iter().count();
+    let weight = 2 * first.keys.bytes() + count * ITEM_BYTES;
     Box::new(Job::<F>::new(
         Operation::BatchGet,
         weight,
         async move |steps| {
             steps.operation = None;
-            let Some(items) =
-                Items::read(keys, bytes, (again.level, again.heeds_waypoints), steps).await
-            else {
+            let Some(items) = Items::read(&first, again.level, steps).await else {
                 return;
             };
             // The first responses are the ones that count.
             let (mut responses, context) = (Responses::default(), steps.core.context());
             responses.is_flat = true;
-            for (index, (key, outcome)) in items.outcomes().enumerate() {
+            for (index, (key, outcome)) in items.outcomes(&first.keys).enumerate() {
                 let format = again.formats[usize::from(index + 1 == count)];
                 format.write(key, outcome, &mut responses, &context);
             }
@@ -197,8 +150,19 @@ async fn replace_outcomes<F>(level: Consistency, steps: &mut Steps<'_, F>) {
     let mut fanout = steps.pipeline.fanout.take_commands();
     let mut keys = StoredKeys::default();
     fanout.keys().for_each(|key| keys.push(key));
-    if let Some(items) = Items::read(keys, fanout.found_bytes(), (level, true), steps).await {
-        fanout.replace_outcomes(items.outcomes().map(|(_, outcome)| outcome));
+    let is_passed = steps.pipeline.fanout.met.is_empty();
+    let first = FirstTry {
+        keys,
+        bytes: fanout.found_bytes(),
+        seen: Vec::from_iter(
+            fanout
+                .sightings()
+                .filter_map(|it| it.0.filter(|_| is_passed)),
+        ),
+        heeds_waypoints: true,
+    };
+    if let Some(items) = Items::read(&first, level, steps).await {
+        fanout.replace_outcomes(items.outcomes(&first.keys).map(|(_, outcome)| outcome));
     }
     fanout.met = std::mem::take(&mut steps.fanout().met);
     steps.pipeline.fanout = fanout;

@@ -15,7 +15,7 @@ use crate::mutation::{Mutation, planted};
 use crate::namespace::is_record;
 use crate::store::Misses;
 use crate::store::{
-    Applied, Attributes, Content, HotKeys, ItemView, LONG_AGO, Mark, Marks, Resident, Shard, Spare,
+    Applied, Arrival, Attributes, Content, HotKeys, ItemView, Mark, Marks, Resident, Shard, Spare,
     TagMarks, TooLarge, ValueIn, Write,
 };
 
@@ -345,8 +345,14 @@ impl LocalStore {
     /// The latest time at which a key's item or tombstone was stored.
     pub fn stored_by(&mut self, hash: KeyHash, key: &[u8], now: UnixMs) -> UnixMs {
         let item = self.resident(hash, key);
-        item.map_or(LONG_AGO, |it| {
-            self.shard.arrivals_mut().stored_by(it.version, now)
+        self.arrival(item.map(|it| it.version), now).stored_by
+    }
+
+    #[inline]
+    fn arrival(&mut self, version: Option<Version>, now: UnixMs) -> Arrival {
+        version.map_or(Arrival::NONE, |version| Arrival {
+            version,
+            stored_by: self.shard.arrivals_mut().stored_by(version, now),
         })
     }
 
@@ -354,11 +360,11 @@ impl LocalStore {
     #[inline]
     pub fn note_arrival(&mut self, batch: &mut Batch, index: usize, now: UnixMs) {
         if batch.is_plain_read(index) {
-            let stored_by = match batch.found_version(index) {
-                Some(version) => self.shard.arrivals_mut().stored_by(version, now),
-                None => self.stored_by(batch.hash(index), batch.command(index).key, now),
-            };
-            batch.set_stored_by(index, stored_by);
+            let version = batch.found_version(index).or_else(|| {
+                let gone = self.resident(batch.hash(index), batch.command(index).key);
+                gone.map(|it| it.version)
+            });
+            batch.set_arrival(index, self.arrival(version, now));
         }
     }
 

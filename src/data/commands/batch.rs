@@ -12,8 +12,10 @@
 
 mod put_off;
 mod sharing;
+mod sightings;
 
 pub use sharing::Sharing;
+pub use sightings::Sighting;
 
 use std::ops::Range;
 use std::rc::Rc;
@@ -25,10 +27,10 @@ use super::waypoints::{Met, RoughKeys, Waypoint};
 use super::{AnswerQuery, Change, Found, Transact};
 use super::{Command, Consistency, KeyAction, LeaseAsk, LeaseToken, Outcome, Via};
 use crate::budget::{Budget, CopyBudget, CopyGrant, OverBudget};
-use crate::clock::{UnixMs, Version};
+use crate::clock::Version;
 use crate::collections::Rope;
 use crate::hash::{CoreCount, CoreId, KeyHash};
-use crate::store::{CopyPermit, JUST_NOW, LONG_AGO, ValueIn, ValueView};
+use crate::store::{Arrival, CopyPermit, ValueIn, ValueView};
 use crate::trace_context::Context;
 
 /// Maximum commands per batch: few enough not to stall the owner's event loop, and enough to
@@ -150,8 +152,8 @@ struct StoredCommand {
     is_postponed: bool,
     /// Whether it is a link, which its schedule sends again if it is put off.
     is_link: bool,
-    /// See [`Batch::stored_by`].
-    stored_by: UnixMs,
+    /// Of a read.
+    arrival: Arrival,
     outcome: Option<Outcome<Value>>,
 }
 
@@ -361,18 +363,7 @@ impl Batch {
     /// Notes that a command has to wait for other nodes.
     pub fn forwarded(&mut self, index: usize) {
         self.commands[index].forwarded = true;
-        self.commands[index].stored_by = JUST_NOW;
-    }
-
-    /// The latest time at which an owner has stored the item or the tombstone that a read has found.
-    #[inline]
-    pub fn stored_by(&self, index: usize) -> UnixMs {
-        self.commands[index].stored_by
-    }
-
-    #[inline]
-    pub fn set_stored_by(&mut self, index: usize, stored_by: UnixMs) {
-        self.commands[index].stored_by = stored_by;
+        self.commands[index].arrival = Arrival::UNKNOWN;
     }
 
     #[inline]
@@ -559,7 +550,7 @@ impl Batch {
             forwarded: false,
             is_postponed: false,
             is_link: false,
-            stored_by: JUST_NOW,
+            arrival: Arrival::UNKNOWN,
             outcome: None,
         });
         if let Some(context) = context {
@@ -951,15 +942,6 @@ impl Fanout {
                 + batch.shared_bytes(batch.asked.1)
         };
         self.batches.iter().flatten().map(|it| found(it)).sum()
-    }
-
-    /// [That time](Batch::stored_by) for all items. Failed reads have none.
-    pub fn stored_by(&self) -> UnixMs {
-        let stored_by = |read: &StoredCommand| match read.outcome {
-            Some(Outcome::Found(_) | Outcome::Computed(_) | Outcome::Missing) => read.stored_by,
-            _ => LONG_AGO,
-        };
-        self.commands().map(stored_by).max().unwrap_or(LONG_AGO)
     }
 
     /// Leaves an empty fanout in its place.

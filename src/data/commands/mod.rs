@@ -24,7 +24,7 @@ pub mod staged;
 pub mod transaction;
 pub mod waypoints;
 
-pub use batch::{Batch, CommandId, Fanout, ReplyTo};
+pub use batch::{Batch, CommandId, Fanout, ReplyTo, Sighting};
 pub use batch_pool::BatchPool;
 pub use change::{Addition, Beyond, Change, Condition};
 pub use clearing::NotCleared;

@@ -19,6 +19,26 @@ const OLDEST_MS: u64 = 8_192;
 pub const JUST_NOW: UnixMs = UnixMs(u64::MAX);
 pub const LONG_AGO: UnixMs = UnixMs(0);
 
+/// The item or the tombstone that a read has found.
+#[derive(Clone, Copy, Debug)]
+pub struct Arrival {
+    pub version: Version,
+    /// The latest time at which its owner has stored it.
+    pub stored_by: UnixMs,
+}
+
+impl Arrival {
+    pub const UNKNOWN: Self = Self {
+        version: Version::MAX,
+        stored_by: JUST_NOW,
+    };
+    /// The owner has neither.
+    pub const NONE: Self = Self {
+        version: Version::ZERO,
+        stored_by: LONG_AGO,
+    };
+}
+
 /// The least time for which an owner has had an item.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Age(u8);

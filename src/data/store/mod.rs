@@ -80,7 +80,7 @@ mod write;
 
 pub use accounts::{ACCOUNTS_MAX, NamespaceUsage};
 pub use allocator::Allocator;
-pub use arrivals::{Age, Arrivals, JUST_NOW, LONG_AGO};
+pub use arrivals::{Age, Arrival, Arrivals, JUST_NOW, LONG_AGO};
 pub use attributes::{
     ATTRIBUTES_BYTES_MAX, Attributes, CONTENT_ENCODING_BYTES_MAX, CONTENT_TYPE_BYTES_MAX,
     NewAttributes, TAGS_ALWAYS, TAGS_MAX, Tag,

@@ -26,7 +26,7 @@ use std::sync::Arc;
 pub use blame::{Heaviest, Shares};
 pub use job_place::JobPlace;
 use joint_reads::OpenRead;
-pub use joint_reads::{JOINT_KEYS_MAX, ReadAgain, StoredKeys};
+pub use joint_reads::{FirstTry, JOINT_KEYS_MAX, ReadAgain, StoredKeys};
 use lone::{First, Writer};
 pub use lone::{Lone, LoneAnswer};
 use passes::Passes;

@@ -19,7 +19,7 @@ use crate::cluster::replica::{Here, Replica};
 use crate::cluster::view::NodeIx;
 use crate::commands::{Action, Command, Consistency, Found, Outcome};
 use crate::mutation::{Mutation, planted};
-use crate::store::{Age, Attributes, Heat, LONG_AGO, ValueView};
+use crate::store::{Age, Arrival, Attributes, Heat, LONG_AGO, ValueView};
 
 /// The outcome of a read that needs one owner and reaches none.
 pub(super) const NOBODY: Outcome<ValueView<'static>> = Outcome::TooFewOwners {
@@ -230,11 +230,12 @@ impl Quorum {
             | Work::Vacant => {}
             Work::Forward(_) => match item {
                 Some(held) => {
-                    note_arrival(here.env, slot, stored_by);
+                    let version = held.version;
+                    note_arrival(here.env, slot, Arrival { version, stored_by });
                     self.finish_with(here, slot, &held);
                 }
                 None if holding => {
-                    note_arrival(here.env, slot, stored_by);
+                    note_arrival(here.env, slot, Arrival::NONE);
                     here.env.counters.replica_get_miss += 1;
                     self.finish(here, slot, Outcome::Missing);
                 }
@@ -335,7 +336,7 @@ impl Quorum {
             return;
         };
         let Some(mut best) = work.best.take() else {
-            note_arrival(here.env, slot, LONG_AGO);
+            note_arrival(here.env, slot, Arrival::NONE);
             self.finish(here, slot, Outcome::Missing);
             return;
         };
@@ -383,7 +384,8 @@ impl Quorum {
         }
         repair_owners(here, &command, &best, &seen);
         here.env.operations.batches[batch] = Some(held);
-        note_arrival(here.env, slot, stored_by);
+        let version = best.version;
+        note_arrival(here.env, slot, Arrival { version, stored_by });
         self.finish_with_best(here, slot, &best);
     }
 
@@ -491,10 +493,10 @@ fn collect(
 }
 
 /// Comes right before a read is finished with what an owner has reported.
-fn note_arrival(env: &mut Env, slot: usize, stored_by: UnixMs) {
+fn note_arrival(env: &mut Env, slot: usize, arrival: Arrival) {
     let (batch, index) = env.operations.place(slot);
     if let Some(held) = &mut env.operations.batches[batch] {
-        held.batch.set_stored_by(index, stored_by);
+        held.batch.set_arrival(index, arrival);
     }
 }
 

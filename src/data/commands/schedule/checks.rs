@@ -5,7 +5,7 @@
 
 use super::{Access, Claim, EntryId, Kind, Schedule};
 use crate::clock::UnixMs;
-use crate::commands::CommandId;
+use crate::commands::{CommandId, Sighting};
 use crate::hash::KeyHash;
 use crate::store::JUST_NOW;
 
@@ -62,5 +62,10 @@ impl Schedule {
     #[inline]
     pub fn stored_by(&self, id: CommandId) -> UnixMs {
         (self.batch(id)).map_or(JUST_NOW, |it| it.stored_by(id.index as usize))
+    }
+
+    /// See [`Batch::sighting`](crate::commands::Batch::sighting).
+    pub fn sighting(&self, id: CommandId) -> Option<Sighting> {
+        self.batch(id)?.sighting(id.index as usize)
     }
 }

@@ -15,7 +15,7 @@ use crate::branches::{Branch, reached};
 use crate::bytes::{Reader, put_part};
 use crate::clock::UnixMs;
 use crate::commands::schedule::{EntryId, Footprint, Order};
-use crate::commands::{Consistency, Outcome, Schedule};
+use crate::commands::{Consistency, Outcome, Schedule, Sighting};
 use crate::hash::KeyHash;
 use crate::mutation::{Mutation, planted};
 
@@ -34,11 +34,20 @@ pub struct ReadAgain<F> {
     /// For all keys but the last, and for that.
     pub formats: [F; 2],
     pub level: Consistency,
+    /// Makes the job, of the service's type. If its response is empty, the first one stays.
+    pub job: fn(Self, FirstTry) -> Box<dyn Any>,
+}
+
+/// A joint read that may not have seen one moment.
+#[derive(Debug)]
+pub struct FirstTry {
+    pub keys: StoredKeys,
+    /// The size of their values.
+    pub bytes: usize,
+    /// Some of what it has seen. None of these writes has an open waypoint.
+    pub seen: Vec<Sighting>,
     /// Whether no write follows it, so that it may wait for waypoints.
     pub heeds_waypoints: bool,
-    /// Makes the job, of the service's type. It gets the keys and the size of their values. If its response is empty,
-    /// the first one stays.
-    pub job: fn(Self, StoredKeys, usize) -> Box<dyn Any>,
 }
 
 /// Keys in stored form. An empty one cannot exist.
@@ -252,14 +261,20 @@ impl<F: Format> Pipeline<F> {
         let Some(read) = self.passes.joint_read(check) else {
             unreachable!("a read stays until it is answered")
         };
-        let ((mut again, keys), first, pass) = (read.again.clone(), read.places().start, read.pass);
-        again.heeds_waypoints = heeds_waypoints;
-        let waiting = self.passes.waiting_of(pass).unwrap_or(&mut self.waiting);
+        let ((again, keys), places, pass) = (read.again.clone(), read.places(), read.pass);
+        let waiting = &self.passes.waiting_of(pass).unwrap_or(&mut self.waiting)[places];
+        let reads = waiting.iter().filter(|_| !self.waits.hold_up(check));
+        let first = FirstTry {
+            keys,
+            bytes,
+            seen: Vec::from_iter(reads.filter_map(|it| self.schedule.sighting(it.command))),
+            heeds_waypoints,
+        };
         let place = Rc::new(JobPlace::new(entry, None));
         self.follow_ups.push(FollowUp {
-            job: (again.job)(again, keys, bytes),
+            job: (again.job)(again, first),
             place: Rc::clone(&place),
-            counted_as: waiting[first].counted_as,
+            counted_as: waiting[0].counted_as,
         });
         place
     }
