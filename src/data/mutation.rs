@@ -48,6 +48,8 @@ pub enum Mutation {
     SnapshotForgetsShares,
     /// An owner acknowledges a plain write of a held key.
     PlainWritePassesHold,
+    /// While an owner is down, an inquiry does not wait for the hold that keeps it from a cut.
+    GiveUpBeforeCut,
     /// A read of several keys is not repeated, although an item was stored after it began.
     TrustYoungItems,
     /// Such a read takes one young item for harmless, without looking at its other keys again.

@@ -292,7 +292,9 @@ impl Inquiry {
                 return Some(Verdict::Void);
             }
             let left = targets.all() & !self.lost;
-            let is_spent = self.missing().any() && self.rounds >= QUICK_ROUNDS;
+            // A cut needs only a quorum, but may have to wait for a hold.
+            let needs_all = finding != Finding::NoCut || planted(Mutation::GiveUpBeforeCut);
+            let is_spent = needs_all && self.missing().any() && self.rounds >= QUICK_ROUNDS;
             if !could_suffice(left) || is_spent || here.env.steady.now() >= self.deadline {
                 break;
             }

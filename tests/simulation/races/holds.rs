@@ -258,7 +258,26 @@ fn a_slow_transaction_commits() -> bool {
     has_ended && lists.check(false).is_ok()
 }
 
-const PLOTS: [(fn() -> bool, Mutation); 9] = [
+/// One owner is down. A plain write reaches another before a hold, and the last behind it. The hold lasts many round trips.
+fn a_plain_write_outlasts_a_hold_beside_a_dead_owner() -> bool {
+    let mut lists = start();
+    let [first, second, third, coordinator, _] = lists.nodes();
+    lists.race.stopped.push(third);
+    lists.transact_plainly(coordinator, &[0, 1]);
+    flush(&mut lists, (coordinator, first), Delivery::Arrives);
+    assert_eq!(holders(&lists), 1);
+    lists.put(second, 0, 2);
+    lists.deliver_all(|from, _| from == coordinator);
+    lists.finish();
+    lists.race.stopped.clear();
+    lists.outcomes[1] == 0 && lists.check(false).is_ok()
+}
+
+const PLOTS: [(fn() -> bool, Mutation); 10] = [
+    (
+        a_plain_write_outlasts_a_hold_beside_a_dead_owner,
+        Mutation::GiveUpBeforeCut,
+    ),
     (
         a_hold_lasts_until_its_record_is_finished,
         Mutation::FinishAtOnce,
