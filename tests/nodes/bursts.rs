@@ -197,6 +197,22 @@ fn a_burst_of_msets_of_small_values_waits_for_memory() {
 
 #[test]
 #[ignore = "slow"]
+fn msets_that_end_together_wait_for_memory() {
+    let node = start(24 * MIB, &[]);
+    let mut clients = Vec::from_iter((0..60).map(|_| node.connect_to("redis")));
+    for (number, client) in clients.iter_mut().enumerate() {
+        let pairs = (0..2_000).flat_map(|key| [format!("{number}.{key}"), "v".into()]);
+        let mset = request(["MSET".into()].into_iter().chain(pairs));
+        deliver(&node, client, &mset[..mset.len() - 1]);
+    }
+    clients.iter_mut().for_each(|it| it.send(b"\n"));
+    for client in &mut clients {
+        assert_eq!(client.reply().unwrap(), ok());
+    }
+}
+
+#[test]
+#[ignore = "slow"]
 fn a_burst_of_chunked_bodies_waits_for_memory() {
     burst_of_uploads(&node());
 }

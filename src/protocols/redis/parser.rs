@@ -35,6 +35,9 @@ const DIGITS_MAX: usize = 10;
 /// The span capacity that is retained between requests.
 const ARGUMENTS_KEPT: usize = 64;
 
+/// Most requests have at most so many arguments.
+const FEW_ARGUMENTS: usize = 16;
+
 /// An argument's byte range within its request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Span {
@@ -422,10 +425,11 @@ impl Parser {
         self.too_long_bytes as usize
     }
 
-    /// Whether a request has its name, and lacks arguments after the one that is arriving.
+    /// Whether a request has its name, and lacks arguments after the one that is arriving, or that is the last of many.
     #[inline]
     pub fn awaits_arguments(&self) -> bool {
-        self.at > 0 && self.missing > 1 && !self.spans.is_empty()
+        let has_others = self.missing > 1 || self.spans.len() >= FEW_ARGUMENTS;
+        self.at > 0 && has_others && !self.spans.is_empty()
     }
 
     /// The arguments of the last parsed request, which `bytes` must start with.
