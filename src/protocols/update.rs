@@ -57,7 +57,7 @@ fn write_here<F: Format>(
         && !matches!(outcome, Outcome::PutOff)
     {
         let request = pipeline.answering(format, &outcome);
-        replier.reply(command.key, outcome, &mut pipeline.responses, context);
+        replier.reply(command.key, &[], outcome, &mut pipeline.responses, context);
         pipeline.answered(request, format, command.key);
         return true;
     }

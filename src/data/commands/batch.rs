@@ -160,7 +160,7 @@ struct StoredCommand {
 impl StoredCommand {
     #[inline]
     fn is_plain_read(&self) -> bool {
-        matches!(self.action, KeyAction::Get | KeyAction::Query(_))
+        self.action.is_plain_read()
     }
 
     fn is_over_budget(&self) -> bool {
@@ -298,6 +298,15 @@ impl Batch {
     #[inline]
     pub fn is_plain_read(&self, index: usize) -> bool {
         self.commands[index].is_plain_read()
+    }
+
+    /// The request of a query. Any other command has an empty one.
+    #[inline]
+    pub fn query(&self, index: usize) -> &[u8] {
+        match self.commands[index].action {
+            KeyAction::Query(request) => self.arena.value(request).bytes(),
+            _ => &[],
+        }
     }
 
     /// How a command uses its key.

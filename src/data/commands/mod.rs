@@ -142,6 +142,11 @@ impl<V> KeyAction<V> {
     }
 
     #[inline]
+    pub fn is_plain_read(&self) -> bool {
+        matches!(self, Self::Get | Self::Query(_))
+    }
+
+    #[inline]
     pub fn deletes(&self) -> bool {
         matches!(self, Self::Delete | Self::Change(_, Change::Delete))
     }

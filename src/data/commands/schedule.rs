@@ -22,6 +22,7 @@
 mod chains;
 mod checks;
 mod fronts;
+mod late_claims;
 mod lone;
 
 pub use super::claims::{Access, EntryId};
@@ -171,7 +172,7 @@ pub struct Schedule {
     /// The number of the first of `entries`.
     first: u64,
     claims: Claims,
-    /// The keys of [`checks`] that have no claims yet.
+    /// The keys of reads and checks that have [no claims yet](late_claims).
     unclaimed: VecDeque<(EntryId, KeyHash)>,
     /// The last job with a [`Footprint::AnyKey`], until it has ended.
     on_any_key: Option<EntryId>,
@@ -231,7 +232,8 @@ impl Schedule {
     }
 
     /// Whether a request on this key has to go through the schedule, so as not to overtake another.
-    /// That holds for two reads too: the later one must not return an older value from a copy.
+    /// That holds for two reads too: the later one must not return an older value from a copy. Reads count only once they have
+    /// [claims](Schedule::claim_for_reads).
     #[inline]
     pub fn uses(&self, hash: KeyHash) -> bool {
         !self.claims.is_empty() && self.is_claimed(hash)
@@ -326,13 +328,17 @@ impl Schedule {
         let mut claim = Claim::of(command);
         let Claim { hash, access, .. } = claim;
         let writes = access == Access::Write;
-        if writes || is_tentative {
-            self.claim_for_checks();
+        let is_plain_read = command.action.is_plain_read() && !is_tentative;
+        if !is_plain_read {
+            self.claim_for_reads();
         }
         if self.same_key.is_none_or(|it| it.0 != hash) {
             self.same_key = Some((hash, EntryId(self.end())));
         }
         self.blockers.clear();
+        if is_plain_read && self.claims.is_empty() {
+            return self.add_unclaimed(core, command, context);
+        }
         let newest = self.claims.on(hash).next().map(|(at, it)| (at, *it));
         if newest.is_some() {
             self.find_blockers(hash, access);
@@ -555,7 +561,7 @@ impl Schedule {
     }
 
     pub fn add_job(&mut self, footprint: &Footprint, order: Order) -> EntryId {
-        self.claim_for_checks();
+        self.claim_for_reads();
         self.same_key = None;
         self.blockers.clear();
         let (keys, access) = match footprint {
@@ -761,13 +767,19 @@ impl Schedule {
         self.claims.trim(|id| id < oldest);
         self.trim_fronts();
         self.deepest = self.deepest.filter(|&it| !self.has_ended(it));
-        self.forget_ended_checks();
+        self.forget_ended_reads();
     }
 
     /// The key and the outcome of a command that [has one](Schedule::has_outcome).
     #[inline(always)]
     pub fn outcome(&self, id: CommandId) -> Option<(&[u8], Outcome<ValueView<'_>>)> {
         self.batch(id)?.outcome(id.index as usize)
+    }
+
+    /// See [`Batch::query`].
+    #[inline]
+    pub fn query(&self, id: CommandId) -> &[u8] {
+        self.batch(id).map_or(&[], |it| it.query(id.index as usize))
     }
 
     /// See [`Batch::chunked`].

@@ -12,7 +12,7 @@
 //! An oversized request can be [skipped](Parser::pass_over), because arguments are length-prefixed.
 
 use super::reply::Error;
-use crate::bytes::decimal;
+use crate::bytes::{Reader, decimal};
 
 /// How many arguments a request may have, its name included.
 pub const ARGUMENTS_MAX: usize = 1 << 24;
@@ -39,7 +39,7 @@ const ARGUMENTS_KEPT: usize = 64;
 const FEW_ARGUMENTS: usize = 16;
 
 /// An argument's byte range within its request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Span {
     start: u32,
     end: u32,
@@ -53,6 +53,24 @@ pub struct Args<'a> {
 }
 
 impl<'a> Args<'a> {
+    /// Lends out arguments that are stored as their number and that many [parts](Reader::part). `None` if they are malformed.
+    #[inline]
+    pub fn of_parts<T>(bytes: &[u8], borrow: impl FnOnce(Args<'_>) -> T) -> Option<T> {
+        let mut reader = Reader(bytes);
+        let count = (reader.u32().ok()? as usize).min(bytes.len());
+        let (mut few, mut many) = ([Span::default(); FEW_ARGUMENTS], Vec::new());
+        let spans = few.get_mut(..count).unwrap_or_else(|| {
+            many.resize(count, Span::default());
+            &mut many
+        });
+        for span in &mut *spans {
+            let length = reader.part().ok()?.len() as u32;
+            span.end = (bytes.len() - reader.0.len()) as u32;
+            span.start = span.end - length;
+        }
+        Some(borrow(Args { bytes, spans }))
+    }
+
     #[inline]
     pub fn len(self) -> usize {
         self.spans.len()

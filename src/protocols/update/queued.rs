@@ -146,6 +146,7 @@ impl<R: Request> Replier for Attempt<R> {
     fn reply(
         &self,
         key: &[u8],
+        _: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
         context: &Context<'_>,

@@ -39,7 +39,7 @@ use crate::budget::CoreBudget;
 use crate::clock::UnixMs;
 use crate::commands::chunks::{Chunk, Chunks, Slice};
 use crate::commands::schedule::{EntryId, Order};
-use crate::commands::{Action, Batch, Command, CommandId, Fanout, Outcome, Schedule};
+use crate::commands::{Batch, Command, CommandId, Fanout, Outcome, Schedule};
 use crate::hash::{CoreId, KeyHash, PartitionId};
 use crate::runtime::{BootNs, Segment};
 use crate::store::ValueView;
@@ -92,9 +92,11 @@ pub trait Format: Copy + 'static {
 
 /// Writes a response that needs more than the outcome of its command.
 pub trait Replier: Debug {
+    /// `query` is the request of the command, if that is a query.
     fn reply(
         &self,
         key: &[u8],
+        query: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
         context: &Context<'_>,
@@ -851,7 +853,7 @@ impl<F: Format> Pipeline<F> {
             self.repliers.push_back((self.waiting.len(), replier));
         }
         self.wait_for(asked, None, format);
-        self.note_in_run(matches!(command.action, Action::Get | Action::Query(_)));
+        self.note_in_run(command.action.is_plain_read());
     }
 }
 

@@ -1,9 +1,9 @@
 //! Holds back the writes that follow a read of several keys, until that is sure not to run again.
 //!
-//! A *check* is an entry that starts once the commands of such a read have ended. Most pipelines write none of its
-//! keys meanwhile, so it claims them only when a write is added.
+//! A *check* is an entry that starts once the commands of such a read have ended. Like plain reads, it
+//! [claims its keys late](super::late_claims).
 
-use super::{Access, Claim, EntryId, Kind, Schedule};
+use super::{EntryId, Kind, Schedule};
 use crate::clock::UnixMs;
 use crate::commands::{CommandId, Sighting};
 use crate::hash::KeyHash;
@@ -26,36 +26,6 @@ impl Schedule {
         let check = self.push_entry(Kind::Check, None);
         self.unclaimed.extend(keys.iter().map(|&key| (check, key)));
         check
-    }
-
-    /// Comes before a request is added that may write.
-    #[inline]
-    pub(super) fn claim_for_checks(&mut self) {
-        if !self.unclaimed.is_empty() {
-            self.claim_all_for_checks();
-        }
-    }
-
-    #[inline(never)]
-    fn claim_all_for_checks(&mut self) {
-        while let Some((entry, hash)) = self.unclaimed.pop_front() {
-            if !self.has_ended(entry) {
-                let access = Access::Read;
-                self.claims.push(Claim {
-                    hash,
-                    entry,
-                    access,
-                });
-            }
-        }
-    }
-
-    #[inline]
-    pub(super) fn forget_ended_checks(&mut self) {
-        if !self.unclaimed.is_empty() {
-            let ended = self.unclaimed.partition_point(|it| it.0.0 < self.oldest);
-            self.unclaimed.drain(..ended);
-        }
     }
 
     /// See [`Batch::stored_by`](crate::commands::Batch::stored_by).

@@ -71,7 +71,10 @@ impl Schedule {
     pub fn adopt(&mut self, packed: Packed, batch: Option<Box<Batch>>) -> CommandId {
         let id = self.adopt_batch(packed, batch);
         let Claim { hash, access, .. } = packed.claim;
-        self.claims.push(packed.claim);
+        match packed.is_plain_read {
+            true => self.unclaimed.push_back((id.entry(), hash)),
+            false => self.claims.push(packed.claim),
+        }
         self.lead(id.entry(), packed.order, access, Some(hash));
         id
     }

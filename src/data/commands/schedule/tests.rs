@@ -377,10 +377,23 @@ fn all_later_requests_wait_for_a_job_on_any_key() {
 }
 
 #[test]
+fn a_write_follows_the_reads_of_its_key_that_had_no_claims() {
+    assert_eq!(waves_of("?a ?a ?b +a", 1), 1);
+    let mut schedule = schedule();
+    add(&mut schedule, "hot", Action::Get);
+    let away = take_batch(&mut schedule);
+    add(&mut schedule, "hot", change());
+    assert!(next_work(&mut schedule).is_none());
+    schedule.put_back(away);
+    take_batch(&mut schedule);
+}
+
+#[test]
 fn reads_wait_for_no_read() {
     let mut schedule = schedule();
     add(&mut schedule, "hot", Action::Get);
     let _away = take_batch(&mut schedule);
+    schedule.claim_for_reads();
     assert!(schedule.uses(hash("hot")) && !schedule.uses(hash("other")));
     add(&mut schedule, "hot", Action::Get);
     take_batch(&mut schedule);

@@ -282,7 +282,7 @@ impl Call<'_, '_> {
             let waits = keys
                 .iter()
                 .flatten()
-                .any(|&it| self.pipeline.schedule().holds_up_write(it));
+                .any(|&it| self.pipeline.claimed_schedule().holds_up_write(it));
             let is_blind = slot::is_blind(self.command, self.args, &self.moment());
             if is_transaction && (!is_blind || waits && self.may_share()) {
                 return Ok(Some(self.in_turn(job)));

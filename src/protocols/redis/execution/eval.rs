@@ -122,7 +122,7 @@ impl queued::Request for Invocation {
         responses: &mut Responses,
         context: &Context<'_>,
     ) {
-        self.reply(key, outcome, responses, context);
+        self.reply(key, &[], outcome, responses, context);
     }
 
     fn prefers_job(&self) -> bool {
@@ -363,7 +363,7 @@ impl ToRun {
         let is_busy = self
             .key
             .as_deref()
-            .is_some_and(|key| call.pipeline.schedule().uses(KeyHash::of(key)));
+            .is_some_and(|key| call.pipeline.claimed_schedule().uses(KeyHash::of(key)));
         let stores_early = is_given && call.session.scripts.is_searching();
         let script = match known {
             Some(script) if is_busy && !stores_early && self.may_queue(&script, &call) => script,

@@ -155,7 +155,7 @@ impl Request for Plan {
         responses: &mut Responses,
         context: &Context<'_>,
     ) {
-        self.reply(key, outcome, responses, context);
+        self.reply(key, &[], outcome, responses, context);
     }
 }
 
@@ -163,6 +163,7 @@ impl Replier for Plan {
     fn reply(
         &self,
         key: &[u8],
+        _: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
         _: &Context<'_>,

@@ -1,7 +1,7 @@
 //! Reads that compute their reply from the value and the request, such as HGET and ZRANGE.
 //!
-//! They take the path of a GET. Only one that has to wait for another core copies its request. That
-//! goes to the key's core or node, and a large value stays there:
+//! They take the path of a GET, and allocate nothing. One that has to wait for another core copies its request into its
+//! batch. That goes to the key's core or node, and a large value stays there:
 //!
 //! ```text
 //! request   whether RESP3 u8, seed u64, value limit u64; the arguments
@@ -12,9 +12,10 @@
 //!
 //! A query stores nothing, so it is hedged like any read.
 
+use std::cell::OnceCell;
 use std::sync::Arc;
 
-use super::delegation::{put_args, read_args};
+use super::delegation::{put_args, unreadable};
 use super::effect::Query;
 use super::long_reply::ReplyEnd;
 use super::procedure::{Item, excerpt};
@@ -25,7 +26,7 @@ use crate::bytes::{Reader, put_part};
 use crate::collections::Rope;
 use crate::commands::change::Present;
 use crate::commands::{Action, Command, Found, Outcome, UP_TO, up_to};
-use crate::redis::parser::{Args, OwnedArgs};
+use crate::redis::parser::Args;
 use crate::redis::render::{RedisFormat, Reply, computed, over_budget};
 use crate::redis::reply::{Error, Resp};
 use crate::redis::time::Moment;
@@ -34,6 +35,11 @@ use crate::server::{Context, Responses};
 use crate::store::ValueView;
 
 const START_BYTES: usize = 16 << 10;
+
+thread_local! {
+    /// For all requests of this core that have no working memory.
+    static WAITING: OnceCell<Arc<Waiting>> = const { OnceCell::new() };
+}
 
 /// Reads the key, and replies with what `query` makes of it.
 #[inline]
@@ -65,11 +71,17 @@ pub fn run(call: Call<'_, '_>, query: Query) -> Called {
             },
             request: |out: &mut Vec<u8>| encode(args, resp, question.seed, call.context, out),
             replier: || {
-                Some(Arc::new(Waiting {
-                    question,
-                    args: OwnedArgs::new(args),
-                    _working_memory: call.session.admission.grant.take(),
-                }) as _)
+                let (table, grant) = (call.table, call.session.admission.grant.take());
+                let new = |_working_memory| {
+                    Arc::new(Waiting {
+                        table,
+                        _working_memory,
+                    })
+                };
+                Some(match grant {
+                    None => WAITING.with(|it| Arc::clone(it.get_or_init(|| new(None)))),
+                    grant => new(grant),
+                } as _)
             },
         },
     );
@@ -121,6 +133,29 @@ fn encode(args: Args<'_>, resp: Resp, seed: u64, context: &Context<'_>, out: &mu
     put_args(out, args);
 }
 
+struct Request<'a> {
+    args: Args<'a>,
+    resp: Resp,
+    seed: u64,
+    limit: u64,
+}
+
+/// The inverse of [`encode`].
+#[inline]
+fn decode<T>(request: &[u8], borrow: impl FnOnce(Request<'_>) -> T) -> Option<T> {
+    let mut reader = Reader(request);
+    let resp = *[Resp::V2, Resp::V3].get(usize::from(reader.u8().ok()?))?;
+    let (seed, limit) = (reader.u64().ok()?, reader.u64().ok()?);
+    Args::of_parts(reader.0, |args| {
+        borrow(Request {
+            args,
+            resp,
+            seed,
+            limit,
+        })
+    })
+}
+
 /// The request for an [`excerpt`] of a rope. The reply is its value, and then the number that it omits, u32.
 pub fn members(names: &[&[u8]], bytes_max: usize) -> Vec<u8> {
     let mut request = up_to(bytes_max);
@@ -143,8 +178,8 @@ pub fn read_excerpt(reply: Found<ValueView<'_>>) -> Option<Item> {
 /// Answers [`up_to`] and [`members`].
 fn part_of_rope(item: Present<'_>, mut request: Reader<'_>) -> Option<Vec<u8>> {
     let (rope, bytes_max) = (item.rope?, request.u64().ok()?);
-    if let Ok(names) = read_args(&mut request)
-        && let Some((mut reply, omitted)) = excerpt(rope, names.get().from(0))
+    if let Some(Some((mut reply, omitted))) =
+        Args::of_parts(request.0, |it| excerpt(rope, it.from(0)))
     {
         reply.extend((omitted as u32).to_le_bytes());
         return Some(reply);
@@ -160,18 +195,26 @@ pub fn answer_peer(
     item: Present<'_>,
     snapshot: Option<&mut Option<Rope>>,
 ) -> Option<Vec<u8>> {
-    let (mut reader, mut reply) = (Reader(request), Vec::new());
-    let resp = match reader.u8() {
-        Ok(0) => Resp::V2,
-        Ok(1) => Resp::V3,
-        Ok(UP_TO) => return part_of_rope(item, reader),
-        Ok(_) => return None,
-        Err(_) => return Some(reply),
-    };
-    let seed = reader.u64().ok()?;
-    let moment = Moment::timeless(reader.u64().ok()?);
-    let args = read_args(&mut reader).ok()?;
-    let args = args.get();
+    match request {
+        [] => Some(Vec::new()),
+        [UP_TO, rest @ ..] => part_of_rope(item, Reader(rest)),
+        _ => decode(request, |it| compute(table, it, key, item, snapshot))?,
+    }
+}
+
+fn compute(
+    table: &Table,
+    Request {
+        args,
+        resp,
+        seed,
+        limit,
+    }: Request<'_>,
+    key: &[u8],
+    item: Present<'_>,
+    snapshot: Option<&mut Option<Rope>>,
+) -> Option<Vec<u8>> {
+    let (moment, mut reply) = (Moment::timeless(limit), Vec::new());
     let command = (table.find)(args.get(0)).ok()?;
     (command.works_on_parts || !item.attributes.is_string_patch()).then_some(())?;
     match command.part(args, &moment).ok()? {
@@ -265,11 +308,10 @@ impl Question {
     }
 }
 
-/// A request whose key is read by another core or node.
+/// Answers requests whose keys another core or node has read.
 #[derive(Debug)]
 struct Waiting {
-    question: Question,
-    args: OwnedArgs,
+    table: &'static Table,
     _working_memory: Option<Arc<WorkingGrant>>,
 }
 
@@ -277,11 +319,30 @@ impl Replier for Waiting {
     fn reply(
         &self,
         key: &[u8],
+        query: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
-        _: &Context<'_>,
+        context: &Context<'_>,
     ) {
-        self.question
-            .answer(key, self.args.get(), outcome, responses);
+        let moment = Moment::of(context);
+        let answer = |Request {
+                          args, resp, seed, ..
+                      }: Request<'_>| {
+            let command = (self.table.find)(args.get(0)).ok()?;
+            let Ok(Effect::Queried(query)) = command.part(args, &moment) else {
+                return None;
+            };
+            let question = Question {
+                query,
+                moment,
+                resp,
+                seed,
+            };
+            question.answer(key, args, outcome, responses);
+            Some(())
+        };
+        if decode(query, answer).flatten().is_none() {
+            unreadable().answer(responses);
+        }
     }
 }

@@ -75,8 +75,14 @@ impl<F: Format> Pipeline<F> {
         &mut self.schedule
     }
 
+    /// For a request that asks what it would wait for.
+    pub fn claimed_schedule(&mut self) -> &Schedule {
+        self.schedule().claim_for_reads();
+        &self.schedule
+    }
+
     pub fn schedule_and_responses(&mut self) -> (&Schedule, &mut super::Responses) {
-        self.schedule();
+        self.claimed_schedule();
         (&self.schedule, &mut self.responses)
     }
 
@@ -231,7 +237,7 @@ impl<F: Format> Pipeline<F> {
         responses.bytes.extend_from_slice(before);
         match replier {
             None => first.format.write(key, outcome, responses, context),
-            Some(replier) => replier.reply(key, outcome, responses, context),
+            Some(replier) => replier.reply(key, batch.query(0), outcome, responses, context),
         }
         responses.bytes.extend_from_slice(behind);
         Some(LoneAnswer {

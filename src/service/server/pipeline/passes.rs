@@ -482,14 +482,20 @@ impl<F: Format> Pipeline<F> {
                     passes.held -= trial.bytes;
                     passes.bytes -= trial.bytes;
                     match place.take_response() {
-                        None => trial.write.reply(key, outcome, responses, context),
+                        None => trial.write.reply(key, &[], outcome, responses, context),
                         Some(of_job) => responses.append(of_job),
                     }
                 }
                 _ if is_skipped => {}
                 _ if is_replaced => count_only(next.format, (key, outcome), responses, context),
                 None => next.format.write(key, outcome, responses, context),
-                Some((_, replier)) => replier.reply(key, outcome, responses, context),
+                Some((_, replier)) => replier.reply(
+                    key,
+                    schedule.query(next.command),
+                    outcome,
+                    responses,
+                    context,
+                ),
             }
             responses.offered = None;
             let weight = weight + responses.bytes.len().saturating_sub(response_at) as u64;

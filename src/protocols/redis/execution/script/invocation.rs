@@ -504,6 +504,7 @@ impl Replier for Invocation {
     fn reply(
         &self,
         key: &[u8],
+        _: &[u8],
         outcome: Outcome<ValueView<'_>>,
         responses: &mut Responses,
         _: &Context<'_>,
