@@ -73,7 +73,9 @@ impl Items {
         let bytes_max = bytes_max(&context);
         fits(first.keys.iter().count(), first.bytes, &context).then_some(())?;
         let level = match tries::settle(first, level, steps).await {
-            Ok(read) => return Some(Self::Read(read)),
+            Ok(read) => {
+                return (read.fanout.found_bytes() <= bytes_max).then_some(Self::Read(read));
+            }
             // At ONE, the transaction would begin with the same tries.
             Err(Unsettled::Outrun) if level == Consistency::One => Consistency::Quorum,
             Err(_) => level,
@@ -125,12 +127,11 @@ fn job<F: Format>(again: ReadAgain<F>, first: FirstTry) -> Box<dyn Any> {
             };
             // The first responses are the ones that count.
             let (mut responses, context) = (Responses::default(), steps.core.context());
-            responses.is_flat = true;
             for (index, (key, outcome)) in items.outcomes(&first.keys).enumerate() {
                 let format = again.formats[usize::from(index + 1 == count)];
                 format.write(key, outcome, &mut responses, &context);
             }
-            steps.pipeline.responses.bytes = responses.bytes;
+            steps.pipeline.responses.append_uncounted(responses);
         },
     ))
 }

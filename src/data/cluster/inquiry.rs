@@ -292,9 +292,11 @@ impl Inquiry {
                 return Some(Verdict::Void);
             }
             let left = targets.all() & !self.lost;
-            // A cut needs only a quorum, but may have to wait for a hold.
-            let needs_all = finding != Finding::NoCut || planted(Mutation::GiveUpBeforeCut);
-            let is_spent = needs_all && self.missing().any() && self.rounds >= QUICK_ROUNDS;
+            // A cut needs only a quorum of holders, but may have to wait for a transaction.
+            let awaits_cut = finding == Finding::NoCut
+                && could_suffice(left & !self.evidence.owners(|it| !it.holding))
+                && !planted(Mutation::GiveUpBeforeCut);
+            let is_spent = !awaits_cut && self.missing().any() && self.rounds >= QUICK_ROUNDS;
             if !could_suffice(left) || is_spent || here.env.steady.now() >= self.deadline {
                 break;
             }

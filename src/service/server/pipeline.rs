@@ -369,6 +369,12 @@ impl Responses {
         self.events.append(&mut other.events);
     }
 
+    /// Appends responses whose requests are counted already.
+    pub fn append_uncounted(&mut self, mut other: Self) {
+        Self::default().take_counts(&mut other);
+        self.append(other);
+    }
+
     /// Appends the response of a job.
     fn append(&mut self, mut other: Self) {
         self.take_counts(&mut other);

@@ -274,6 +274,37 @@ fn mget_on_one_hash_tag_sees_no_half_of_a_write() {
 }
 
 #[test]
+fn mget_has_whole_values_of_any_size_beside_a_busy_counter() {
+    let cluster = Cluster::start(3, &[LISTENS, PATIENT, WAITS]);
+    let (mut reader, has_ended) = (Client::of(cluster.node(0)), AtomicBool::new(false));
+    let values = [1, 3_000, 9_000, 16_384, 100_000].map(|bytes| "v".repeat(bytes));
+    for (key, value) in values.iter().enumerate() {
+        assert_eq!(reader.ask_words(["SET", &key.to_string(), value]), "OK");
+    }
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(&has_ended);
+        for counter in ["a", "b", "c", "d"] {
+            let (mut writer, has_ended) = (Client::of(cluster.node(1)), &has_ended);
+            scope.spawn(move || {
+                while !has_ended.load(Relaxed) {
+                    writer
+                        .ask(&format!("INCR {counter}"))
+                        .parse::<u64>()
+                        .unwrap();
+                }
+            });
+        }
+        for counters in ["a", "b", "c", "d", "a b c d"].repeat(10) {
+            let reply = reader.ask(&format!("MGET 0 1 2 3 4 {counters}"));
+            assert!(
+                reply.starts_with(&format!("[{} ", values.join(" "))),
+                "{reply:.200}"
+            );
+        }
+    });
+}
+
+#[test]
 fn a_refused_pair_leaves_the_other_keys_alone() {
     through_every_node(|client| {
         let too_long = format!("{{t}}{}", "k".repeat(2_000));
