@@ -13,7 +13,10 @@ use crate::mutation::{Mutation, planted};
 use crate::server::pipeline::FirstTry;
 use crate::store::ValueIn;
 
-const TRIES_MAX: usize = 4;
+/// A transaction costs as much as many tries, and holds up writers. So tries go on while they fail narrowly: until they have met so
+/// many unsettled items, of which a single try counts only some.
+const UNSETTLED_MAX: usize = 48;
+const COUNTED_MAX: usize = 16;
 
 /// The reads of the keys that can exist.
 pub struct Try {
@@ -36,7 +39,8 @@ pub async fn settle<F>(
     let mut seen = first.seen.clone();
     // The last try, if only the read with this number was not settled.
     let mut nearly: Option<(Try, usize)> = None;
-    for _ in 0..TRIES_MAX {
+    let mut unsettled_count = 0;
+    while unsettled_count < UNSETTLED_MAX {
         let began = steps.core.context().now;
         let this = read(first, level, steps).await;
         let sightings = this.fanout.sightings().map(|(it, at)| Some((it?, at)));
@@ -47,8 +51,9 @@ pub async fn settle<F>(
         let Some(busy) = unsettled.next() else {
             return Ok(this);
         };
-        let is_only_one = unsettled.next().is_none();
-        if is_only_one && planted(Mutation::TrustOneYoungItem) {
+        let count = 1 + unsettled.count();
+        unsettled_count += count.min(COUNTED_MAX);
+        if count == 1 && planted(Mutation::TrustOneYoungItem) {
             return Ok(this);
         }
         seen = Vec::from_iter(sightings.iter().map(|it| it.0));
@@ -56,7 +61,7 @@ pub async fn settle<F>(
             reached(Branch::ReadBesideOneBusyKey);
             return Ok(last);
         }
-        nearly = is_only_one.then_some((this, busy));
+        nearly = (count == 1).then_some((this, busy));
         // The next try has to see the writes that these cover.
         if first.heeds_waypoints && !steps.pipeline.fanout.met.is_empty() {
             let met = std::mem::take(&mut steps.pipeline.fanout.met);
