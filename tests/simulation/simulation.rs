@@ -4,7 +4,8 @@
 //! `HC_SIM_PERCENT=10` a tenth of each test's seeds,
 //! `HC_SIM_FIRST=1000` begins there, `HC_SIM_FOREVER=1` runs until stopped, `HC_SIM_FAULT=SkipHints` plants
 //! that one only, `HC_SIM_CHANGES=1` has all clients change keys conditionally,
-//! `HC_SIM_PLACEMENT=slots` places keys by slot, `HC_SIM_TRACE=1` prints each operation between nodes with its answer.
+//! `HC_SIM_PLACEMENT=slots` places keys by slot, `HC_SIM_TRACE=1` prints each operation between nodes with its answer,
+//! and `HC_SIM_MEMBERS=1` the members that each pod of a sequence sees.
 //! What is asserted is what docs/consistency.md promises, no more and no less.
 
 #![allow(missing_docs, clippy::unwrap_used, clippy::expect_used)]

@@ -439,6 +439,7 @@ impl Operator {
                 self.clients.contend(&mut self.world);
             }
             run(&mut self.world, STEP_MS);
+            crate::trace::members(&self.world);
             self.check_one_cluster()?;
             self.run_kubelet()?;
             let known_at = self.world.now - NOTICE_MS;
