@@ -320,6 +320,19 @@ fn seeds_without_a_list_return_to_their_cluster() {
     }
 }
 
+/// The pods of one zone still hear those of the other, and so find only some of them dead.
+#[test]
+#[ignore = "slow"]
+fn a_mended_link_beside_a_lost_zone_costs_no_keys() {
+    let install = Install { pods: 9, ..SAVING };
+    let steps = [BreakOneWay(2), LoseZone(1)].map(|it| (it, SHORT_PAUSES[2]));
+    for seed in seeds(10) {
+        if let Err(broken) = check(710 + seed, install, &steps, &mut Excused::default()) {
+            panic!("{broken}");
+        }
+    }
+}
+
 /// Each seed is one incident, so that a short run takes a sample.
 #[test]
 #[ignore = "slow"]

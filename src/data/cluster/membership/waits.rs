@@ -24,7 +24,9 @@ impl Waits {
         let (members, now_ms) = (situation.members, situation.members.now_ms);
         if members.me.standing.has_full_grace {
             self.room.follow(situation);
-            if members.all().any(|it| !it.state.is_probed()) && situation.is_majority_lost() {
+            // Suspects do not count. Members whose requests arrive stay suspects, even if none of them can be reached.
+            let is_cut_off = !members.draining && !situation.sees_majority();
+            if members.all().any(|it| !it.state.is_probed()) && is_cut_off {
                 self.cut_off_ms = Some(now_ms);
             }
         }
