@@ -209,6 +209,11 @@ pub fn is_second_read(request: &[u8]) -> bool {
 }
 
 impl Action<'_> {
+    /// See [`is_second_read`].
+    pub fn reads_again(&self) -> bool {
+        matches!(self, Self::Query(request) if is_second_read(request.bytes()))
+    }
+
     /// Reads the whole value, also of a rope.
     pub fn get_whole() -> Self {
         Self::Query(ValueIn::Bytes(WHOLE))

@@ -283,7 +283,7 @@ impl Coordinator {
         if self.is_fenced(command, now) {
             if level == Consistency::One && matches!(command.action, Action::Get | Action::Query(_))
             {
-                self.env.counters.ownerless_misses += 1;
+                self.env.counters.ownerless_misses += u64::from(!command.action.reads_again());
                 return Some(Outcome::Missing);
             }
             let owners = self.env.view.owners(partition).len();

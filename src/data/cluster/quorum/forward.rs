@@ -73,7 +73,7 @@ impl Quorum {
         if knows(env, replica, command, &work) {
             return Some(found(env.local.get_for(command, now)));
         }
-        Some(unanswered(env))
+        Some(unanswered(env, command.action.reads_again()))
     }
 
     /// Asks the next owner: same zone first, then slow ones; stalled, suspect or draining last. False if none is left.
@@ -183,6 +183,7 @@ impl Quorum {
         let command = held.batch.command(index);
         let asked = self.forward(here.env, &command, &mut work, call);
         let knows = !asked && knows(here.env, here.replica, &command, &work);
+        let is_counted = command.action.reads_again();
         here.env.operations.batches[batch] = Some(held);
         self.work[slot] = Work::Forward(work);
         if asked || work.open > 0 && !work.met_behind {
@@ -193,16 +194,16 @@ impl Quorum {
         } else if knows {
             self.finish_from_local(here, slot);
         } else {
-            let outcome = unanswered(here.env);
+            let outcome = unanswered(here.env, is_counted);
             self.finish(here, slot, outcome);
         }
     }
 }
 
 /// The outcome of a read that no owner has answered. An only copy counts as lost with its owner.
-fn unanswered(env: &mut Env) -> Outcome<ValueView<'static>> {
+fn unanswered(env: &mut Env, is_counted: bool) -> Outcome<ValueView<'static>> {
     if env.view.replication() == 1 {
-        env.counters.ownerless_misses += 1;
+        env.counters.ownerless_misses += u64::from(!is_counted);
         return Outcome::Missing;
     }
     NOBODY
