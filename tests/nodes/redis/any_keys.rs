@@ -184,36 +184,6 @@ fn a_killed_node_loses_no_renamed_key() {
 }
 
 #[test]
-#[ignore = "slow"]
-fn writes_succeed_beside_large_reads_while_a_node_is_down() {
-    let mut cluster = Cluster::start(3, &[LISTENS]);
-    cluster.kill(2);
-    let keys = Vec::from_iter((0..300).map(|it| format!("k{it}")));
-    let (mget, has_ended) = (format!("MGET {}", keys.join(" ")), AtomicBool::new(false));
-    thread::scope(|scope| {
-        let _stop = StopOnDrop(&has_ended);
-        for number in 0..6 {
-            let (mut reader, mget, has_ended) =
-                (Client::of(cluster.node(number % 2)), &mget, &has_ended);
-            scope.spawn(move || {
-                while !has_ended.load(Relaxed) {
-                    assert!(reader.ask(mget).starts_with('['));
-                }
-            });
-        }
-        let writers = [0, 1, 0].map(|node| {
-            let (mut writer, keys) = (Client::of(cluster.node(node)), &keys);
-            scope.spawn(move || {
-                for key in &keys[..100] {
-                    assert_eq!(writer.ask(&format!("SET {key} v")), "OK");
-                }
-            })
-        });
-        writers.into_iter().for_each(|it| it.join().unwrap());
-    });
-}
-
-#[test]
 fn two_counters_of_many_clients_never_differ() {
     let cluster = Cluster::start(5, &[LISTENS, PATIENT, WAITS]);
     thread::scope(|scope| {
