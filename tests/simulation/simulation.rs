@@ -335,7 +335,10 @@ fn nothing_survives(world: &World, clear: &Clear, key: usize) -> Result<(), Brok
     }
     let attempts = || world.attempts.iter().filter(|attempt| attempt.key == key);
     let is_older = |write: &&register::Attempt| {
-        write.ended < clear.asked && matches!(write.came, Came::Done(_))
+        // No other node knows the version of a write at ONE, which may run ahead of the clear's.
+        let may_be_ahead = matches!(write.ask, register::Ask::Put(_, Consistency::One));
+        let is_covered = |version| !may_be_ahead || version <= clear.version;
+        write.ended < clear.asked && matches!(write.came, Came::Done(it) if is_covered(it))
     };
     let older: Vec<_> = attempts()
         .filter(is_older)

@@ -251,9 +251,15 @@ fn outcomes(seed: u64, unpacking: Option<Rng>) -> (Vec<String>, u64) {
 fn unpacking_changes_no_outcome() {
     // A tour gives its tries only to a change that is unpacked.
     crate::world::STARTS_TOURS.set(false);
+    let mut idle = Vec::new();
     for seed in seeds(100) {
         let (packed, unpacked) = (outcomes(seed, None), outcomes(seed, Some(Rng::new(seed))));
         assert_eq!(packed.0, unpacked.0, "seed {seed}");
-        assert!(packed.1 < unpacked.1, "seed {seed} unpacks nothing");
+        idle.extend((packed.1 >= unpacked.1).then_some(seed));
     }
+    // Chance may hit only attempts that a fault unpacks anyway.
+    assert!(
+        20 * idle.len() <= seeds(100).count(),
+        "{idle:?} unpack nothing"
+    );
 }
