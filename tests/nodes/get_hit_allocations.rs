@@ -96,4 +96,26 @@ fn a_get_hit_allocates_nothing_in_any_protocol() {
         calls_of_series(&mut stream, request, end);
         assert_eq!(calls_of_series(&mut stream, request, end), 0, "{request}");
     }
+
+    // The counter is shared, so this is no test of its own.
+    let host = format!("{network}.2");
+    let settings = [
+        ("CORES", "2"),
+        ("MEMORY_LIMIT", "64MiB"),
+        ("HOT_COPIES", "0"),
+    ];
+    start_node(&host, &settings);
+    let mut stream = connect(&host, REDIS);
+    for key in 0..8 {
+        exchange(
+            &mut stream,
+            &format!("HSET h{key} field value\r\n"),
+            ":1\r\n",
+        );
+        let hget = format!("*3\r\n$4\r\nHGET\r\n$2\r\nh{key}\r\n$5\r\nfield\r\n");
+        calls_of_series(&mut stream, &hget, value);
+        // Timers may allocate meanwhile.
+        let calls = calls_of_series(&mut stream, &hget, value);
+        assert!(calls < REQUESTS / 4, "{calls} for a field of any core");
+    }
 }
