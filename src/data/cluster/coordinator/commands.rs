@@ -281,8 +281,7 @@ impl Coordinator {
         }
         let (partition, level) = (command.hash.partition(), command.consistency);
         if self.is_fenced(command, now) {
-            if level == Consistency::One && matches!(command.action, Action::Get | Action::Query(_))
-            {
+            if level == Consistency::One && command.action.is_plain_read() {
                 self.env.counters.ownerless_misses += u64::from(!command.action.reads_again());
                 return Some(Outcome::Missing);
             }
