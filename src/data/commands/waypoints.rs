@@ -19,6 +19,8 @@ use crate::hash::{KeyHash, PartitionId};
 #[derive(Debug, Default)]
 pub struct Progress {
     reached: AtomicU64,
+    /// Nobody waits any longer for the waypoints up to this number.
+    given_up: AtomicU64,
     is_awaited: AtomicBool,
     wakers: Mutex<Vec<Waker>>,
 }
@@ -72,6 +74,16 @@ impl Waypoint {
     #[inline]
     pub fn is_passed(&self) -> bool {
         self.progress.reached() >= self.end
+    }
+
+    /// Ends the waits of all cores that have met it, by their next look.
+    pub fn give_up(&self) {
+        self.progress.given_up.fetch_max(self.end, SeqCst);
+    }
+
+    /// Whether it is neither passed nor given up.
+    pub fn is_awaited(&self) -> bool {
+        !self.is_passed() && self.progress.given_up.load(SeqCst) < self.end
     }
 
     /// See [`Progress::id`].

@@ -134,7 +134,7 @@ impl Coordinator {
     pub fn await_waypoints(&mut self, met: &mut Vec<Met>, now: UnixMs) -> Option<Waypoint> {
         self.env.steady.advance(now);
         met.retain(|it| match &it.waypoint {
-            Some(waypoint) => !waypoint.is_passed(),
+            Some(waypoint) => waypoint.is_awaited(),
             None => self.is_awaited(&it.on_key),
         });
         let news = &self.questions.news;

@@ -531,7 +531,10 @@ impl Env {
     pub fn tick_waypoints(&mut self, now: UnixMs) {
         let (waypoints, steady) = (&mut self.waypoints, self.steady.now());
         let is_overdue = |since| steady.since(since) >= self.config.patience_ms;
-        (waypoints.own).retain(|it| !it.waypoint.is_passed() && !is_overdue(it.opened));
+        while let Some(overdue) = waypoints.own.pop_front_if(|it| is_overdue(it.opened)) {
+            overdue.waypoint.give_up();
+        }
+        waypoints.own.retain(|it| !it.waypoint.is_passed());
         for known in &mut waypoints.sources[OWN + 1..] {
             if is_overdue(known.heard_at) {
                 known.pass(known.highest());
