@@ -1,7 +1,7 @@
 //! Pipelined read-modify-writes overlap across keys, and keep their order on each key.
 
 use super::client::{Client, LISTENS, cluster, request};
-use crate::support::cluster::Cluster;
+use crate::support::cluster::{Cluster, short_timers};
 use crate::support::eventually;
 use crate::support::node::Node;
 
@@ -168,4 +168,28 @@ fn a_read_behind_a_lock_sees_the_write_of_its_last_holder() {
         }
     });
     assert_eq!(Client::of(cluster.node(0)).ask("GET stock"), "300");
+}
+
+/// Behind many alternations, reads try to share the commit of the writes around them.
+#[test]
+fn reads_at_one_of_one_hash_tag_are_answered_between_writes_that_fail() {
+    let settings = [
+        LISTENS,
+        ("HYPERCACHE_PLACEMENT", "slots"),
+        ("HYPERCACHE_READ_CONSISTENCY", "ONE"),
+    ];
+    let mut cluster = Cluster::start(3, &short_timers(&settings));
+    let mut client = Client::of(cluster.node(0));
+    assert_eq!(client.ask("MSET {t}a 1 {t}b 2"), "OK");
+    assert_eq!(client.ask("MGET {t}a {t}b"), "[1 2]");
+    (1..3).for_each(|node| cluster.kill(node));
+    (1..3).for_each(|node| cluster.await_state(0, node, "dead"));
+    let round =
+        "RENAME x y\r\nGET x\r\nMGET {t}a {t}b\r\nMULTI\r\nEXISTS {t}a\r\nGET {t}a\r\nEXEC\r\n";
+    client.send(round.repeat(6));
+    for _ in 0..6 {
+        let [renamed, replies @ ..] = std::array::from_fn::<_, 7, _>(|_| client.reply());
+        assert!(renamed.ends_with("(NOREPLICAS)"), "{renamed}");
+        assert_eq!(replies.join(" "), "nil [1 2] OK QUEUED QUEUED [1 1]");
+    }
 }

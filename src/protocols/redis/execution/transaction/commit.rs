@@ -70,8 +70,7 @@ impl Commit {
 
 async fn read_or_change(group: &Arc<Group>, level: Consistency, steps: &mut Steps<'_>) {
     if group.slot.is_some() {
-        // Under slot placement, the reads of one hash tag are linearizable.
-        let level = match group.is_in_one_slot() {
+        let level = match group.is_linearizable {
             true => Consistency::Linearizable,
             false => level,
         };

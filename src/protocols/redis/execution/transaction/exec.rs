@@ -464,7 +464,9 @@ impl Exec {
         });
         let mut watched = std::mem::take(&mut self.watched);
         let mut group = if self.span == Span::AllKeys {
-            Group::in_slot(grouped, watched, &common)
+            let mut group = Group::in_slot(grouped, watched, &common);
+            group.is_linearizable = group.has_several_keys() && group.is_in_one_slot();
+            group
         } else {
             let watched = watched
                 .pop()

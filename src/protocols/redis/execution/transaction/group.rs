@@ -118,6 +118,8 @@ pub struct Group {
     pub(super) part_of: Option<Arc<[u8]>>,
     /// Whether its requests expect no common commit.
     pub(super) may_split: bool,
+    /// Whether it has a transaction on several keys of one slot. Under slot placement, its reads are linearizable.
+    pub(super) is_linearizable: bool,
     /// Whether plain reads have counted its hits and misses already.
     pub(super) is_counted: bool,
     /// Set if it only reads, and waits in its key's queue.
@@ -195,6 +197,7 @@ impl Group {
             slot: None,
             part_of: None,
             may_split: false,
+            is_linearizable: false,
             is_counted: access == Access::Read,
             read_level: None,
             works_on_parts: OnceLock::new(),

@@ -207,6 +207,7 @@ impl Segment {
             let own = group.parts.iter().map(|it| it.request).collect();
             let requests = (Arc::clone(&common.requests), own);
             Waiting::new(requests, (common.table, common.moment), common.resp)
+                .linearizable_if(group.is_linearizable)
                 .join(client.last_waiting)
         });
         let scripts = match has_effects {

@@ -403,6 +403,11 @@ impl Group {
         Ok(fits)
     }
 
+    /// A group on one key may be of this kind only to share a commit.
+    pub(super) fn has_several_keys(&self) -> bool {
+        (self.slot.as_ref()).is_some_and(|it| it.get().known.keys.len() > STAND_IN + 2)
+    }
+
     pub(super) fn is_in_one_slot(&self) -> bool {
         self.slot.as_ref().is_some_and(|slot| {
             let known = &slot.get().known;

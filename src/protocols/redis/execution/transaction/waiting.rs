@@ -41,6 +41,8 @@ pub struct Waiting {
     table: &'static Table,
     moment: Moment,
     resp: Resp,
+    /// See [`Group::is_linearizable`].
+    is_linearizable: bool,
     /// The script that it runs, and whether a lookup has found that. Until then it may still get NOSCRIPT.
     script: Option<(Arc<Script>, Cell<bool>)>,
     state: RefCell<State>,
@@ -67,6 +69,7 @@ impl Waiting {
             table,
             moment,
             resp,
+            is_linearizable: false,
             script: None,
             state: State::Waiting.into(),
             next: RefCell::default(),
@@ -83,6 +86,14 @@ impl Waiting {
     pub fn running(self, script: Arc<Script>, is_stored: bool) -> Self {
         let script = Some((script, is_stored.into()));
         Self { script, ..self }
+    }
+
+    #[must_use]
+    pub(super) fn linearizable_if(self, is_linearizable: bool) -> Self {
+        Self {
+            is_linearizable,
+            ..self
+        }
     }
 
     /// Puts it behind the connection's `last`.
@@ -201,6 +212,7 @@ impl Waiting {
         }
         let mut group = Group::in_slot(&all, Vec::new(), &Arc::new(common));
         group.may_split = true;
+        group.is_linearizable = members.iter().any(|it| it.is_linearizable);
         group
     }
 }
