@@ -2,8 +2,9 @@
 //! operations that it has in flight are exactly those that wait for no earlier one.
 
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use hypercache::cluster::coordinator::ACK_WINDOW_MS;
 use hypercache::cluster::rng::Rng;
 use hypercache::redis::command_syntaxes;
 
@@ -200,6 +201,7 @@ fn no_redis_command_but_a_barrier_stops_its_connection() {
     let mut clients = Vec::from_iter(cases.iter().map(prepared));
 
     freeze_peers(&cluster);
+    let frozen_at = Instant::now();
     for ((name, template), client) in cases.iter().zip(&mut clients) {
         let mut requests = numbered(template, name);
         let last = format!("INCRBY last.{name} 4711\r\n");
@@ -225,8 +227,14 @@ fn no_redis_command_but_a_barrier_stops_its_connection() {
     }
     signal(&cluster, &[1, 2], libc::SIGCONT);
     let errors = (cases.iter().zip(&mut clients))
-        .filter_map(|((name, _), client)| Some((name, first_error(client)?)));
-    assert_eq!(Vec::from_iter(errors), []);
+        .filter_map(|((name, _), client)| Some((*name, first_error(client)?)));
+    let mut errors = Vec::from_iter(errors);
+    // Owners remember a batch only for so long, whatever the peer timeout is.
+    if frozen_at.elapsed() > Duration::from_millis(ACK_WINDOW_MS) {
+        let is_batch = |name| matches!(name, "mset" | "tagged" | "del" | "unlink");
+        errors.retain(|(name, error)| !(is_batch(name) && error.starts_with("-UNKNOWN")));
+    }
+    assert_eq!(errors, []);
 }
 
 #[test]
