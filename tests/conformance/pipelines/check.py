@@ -30,6 +30,8 @@ ROUND_TRIPS_MAX = 10
 # The first requests of a mix with transactions or scripts take turns, and a non-owner needs up to three round trips for each.
 # So does a command for strings on a large collection, which no owner computes for it.
 MIXED_ROUND_TRIPS_MAX = 20
+# A write waits for a read of several keys, which has to see one moment: by whether the node owns the key.
+JOINT_READ_ROUND_TRIPS = {True: 1, False: 3}
 # Well below one for each request, by whether the node owns all keys.
 MANY_KEYS_ROUND_TRIPS_MAX = {True: 25, False: 35}
 FIRST_SEED = int(os.environ.get("SEED", "1"))
@@ -167,6 +169,7 @@ class Pods:
         is_mixed = len({it.startswith(("MULTI", "EVAL")) for it in requests}) > 1 or "wrong types" in kind.name
         limit = MIXED_ROUND_TRIPS_MAX if is_mixed and not through_owner else ROUND_TRIPS_MAX
         limit = MANY_KEYS_ROUND_TRIPS_MAX[len(self.numbers) == 3] if kind.has_many_keys else limit
+        limit += JOINT_READ_ROUND_TRIPS[through_owner] * requests.count("get <key> <key>")
         is_slow = self.round_trips > limit and not kind.cannot_share
         verdict = "WRONG" if differences else "SLOW" if is_slow else "ok"
         print(f"{verdict:5} {self.round_trips:3} round trips  {kind.name} ({way}) {kind.cannot_share}".rstrip(), flush=True)
