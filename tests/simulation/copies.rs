@@ -476,7 +476,13 @@ fn shrink_after_missed_write(seed: u64) -> Result<(), Broken> {
     // Its hints are lost.
     trial.world.restart(3);
     trial.world.cut.clear();
-    trial.wait_until("shrank", |it| it.nodes[0].view.replication() == 2)?;
+    // The owner knows that it is behind. The change must wait until it has caught up.
+    let has_shrunk = |it: &World| it.nodes[0].view.replication() == 2;
+    let repairs_at = trial.world.now + 1_000;
+    trial.world.cannot_repair.push(1);
+    trial.wait_until("a second", |it| has_shrunk(it) || it.now >= repairs_at)?;
+    trial.world.cannot_repair.clear();
+    trial.wait_until("shrank", has_shrunk)?;
     let has_missed =
         |key: &usize| trial.world.owners(*key).contains(&1) && trial.world.value(1, *key).is_none();
     match (0..settings.keys).find(has_missed) {
