@@ -1,6 +1,7 @@
 //! All nodes append to one key, while one of them freezes, dies or restarts at any moment. The law: the clients of the
 //! others fare no worse on tours than in the line. Times are simulated.
 
+use hypercache_data::cluster::read_lease::READ_LEASE_MS;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::Consistency;
 
@@ -136,7 +137,7 @@ fn a_fault_fails_no_change_of_another_node() {
 /// It compares the worst of many histories, so it always takes the same seeds.
 #[test]
 fn tours_fare_no_worse_than_the_line() {
-    let mut failures = [(0, 0); 2];
+    let mut totals = [(0, 0, 0); 2];
     for case in cases(false).chain(cases(true)) {
         let [line, tours] = [false, true].map(|starts_tours| {
             STARTS_TOURS.set(starts_tours);
@@ -144,18 +145,20 @@ fn tours_fare_no_worse_than_the_line() {
             (0..120).for_each(|seed| history(case, seed, &mut figures).unwrap());
             figures.longest_ms.sort_unstable();
             println!("{case:?}, tours {starts_tours}: {figures:?}");
-            let (unknown, refused) = &mut failures[usize::from(starts_tours)];
+            let (requests, unknown, refused) = &mut totals[usize::from(starts_tours)];
+            *requests += figures.requests;
             (*unknown, *refused) = (*unknown + figures.unknown, *refused + figures.refused);
             figures
         });
         let ratio = |rank: usize| tours.longest_ms[rank] as f64 / line.longest_ms[rank] as f64;
         let (median, worst) = (ratio(60), ratio(119));
         assert!(tours.requests > line.requests && median <= 1.2 && worst <= 1.2);
-        // Real nodes in the line wait less than these. Three keep the law only if the wait for a lapse counts as the owner's.
-        assert!(case.nodes > 3 || case.fault == Fault::Restart || median <= 0.7);
+        // The manual allows 0.3 s, most of which both wait for the read lease of the failed owner.
+        assert!(tours.longest_ms[60] <= READ_LEASE_MS + 50);
     }
-    let [line, tours] = failures;
-    assert!(tours.0 <= line.0 && tours.1 <= line.1, "{failures:?}");
+    let share = |count: usize, requests: usize| count as f64 / requests as f64;
+    let [line, tours] = totals.map(|it| (share(it.1, it.0), share(it.2, it.0)));
+    assert!(tours.0 <= line.0 && tours.1 <= line.1, "{totals:?}");
 }
 
 #[cfg(feature = "mutations")]
