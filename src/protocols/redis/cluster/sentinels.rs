@@ -4,7 +4,7 @@
 //! address, by rendezvous hashing: when a node stops, only its own clients move. A node that has crashed
 //! stays in the view for seconds, so SENTINEL also probes a node before it names it.
 //!
-//! With `HYPERCACHE_REDIS_CLUSTER_LOCAL_ZONE`, a node prefers its own zone, so only the nodes of one zone agree.
+//! With `HYPERCACHE_SENTINEL_LOCAL_ZONE`, a node prefers its own zone, so only the nodes of one zone agree.
 
 use std::cmp::Reverse;
 use std::net::IpAddr;
