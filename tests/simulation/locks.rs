@@ -85,6 +85,15 @@ fn the_clients_of_every_node_get_a_third_of_an_even_share() {
     }
 }
 
+/// All three nodes are owners, and the first has the shortest way to its line.
+#[test]
+fn the_first_owner_does_not_keep_a_lock_to_itself() {
+    for seed in seeds(14) {
+        let grants = grants(seed, 3, 4, 1);
+        assert!(is_fair(&grants), "seed {seed}: {grants:?}");
+    }
+}
+
 #[cfg(feature = "mutations")]
 #[test]
 fn a_lock_that_stays_on_one_node_is_found() {

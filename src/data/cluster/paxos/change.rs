@@ -144,6 +144,10 @@ impl KeyChange {
             Err(Outcome::PutOff) => Step::Done(Outcome::PutOff),
             // It will most likely write nothing, and a promise would only hold up other nodes.
             Err(_) => Step::Ask(Phase::Look),
+            // The others need a round trip to find a lock free. Otherwise its node would take it again before they can ask.
+            Ok(_) if follows_own_release(here, request) && self.proposer.contention.take_look() => {
+                Step::Ask(Phase::Look)
+            }
             Ok(_) => Step::Ask(Phase::Prepare),
         }
     }
@@ -281,6 +285,13 @@ pub fn may_propose(here: &Here<'_>, hash: KeyHash, condition: Condition) -> bool
         && here.env.view.owners_also(hash.partition()).is_none()
         // A lease also depends on the floors of the other owners.
         && !matches!(condition, Condition::Lease(_))
+}
+
+/// Whether this node has deleted a key that other nodes want.
+fn follows_own_release(here: &Here<'_>, request: &Request<'_>) -> bool {
+    here.replica.lines().is_contended(request.hash)
+        && (here.env.local.resident(request.hash, request.key))
+            .is_some_and(|it| it.tombstone && it.origin == here.env.local.origin())
 }
 
 /// An owner that a change's first Look can do without. This node and one peer are a quorum of three, and nearly always

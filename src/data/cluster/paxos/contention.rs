@@ -8,6 +8,7 @@
 //! | is a change that has met nobody | is an attempt if possible (`attempts`), and otherwise goes to all owners at once |
 //! | is a transaction whose record has no rivals | goes to all owners at once, and takes a place in the line if it is refused |
 //! | is a change that was refused, or has rivals | goes to the key's first owner alone, which admits nodes in order (`replica::lines`) |
+//! | has rivals, and follows its own node's deletion of the key | goes there after a Look, so that the others can see the key free |
 //! | was admitted and then interrupted, or has met a hold | goes past the line, once |
 //! | was outrun by a plain write, on a tour twice | reserves the key (`replica::reservations`) |
 //! | is on a node that the key's tour comes by | waits for that (`tours`) unless its last write is unconfirmed; the first two are proposed if possible, and the others go to all owners at once |
