@@ -4,8 +4,9 @@ use std::sync::Arc;
 
 use super::group::{Access, Group};
 use crate::commands::change::{Decide, Present};
-use crate::commands::{Action, Command, Consistency, Outcome};
+use crate::commands::{Action, Command, Consistency, Outcome, Transact};
 use crate::job::IfOverBudget;
+use crate::joint_reads;
 use crate::redis::execution::job::read_level;
 use crate::redis::execution::script::{self, script_key};
 use crate::redis::execution::{Job, Steps};
@@ -70,6 +71,9 @@ impl Commit {
 
 async fn read_or_change(group: &Arc<Group>, level: Consistency, steps: &mut Steps<'_>) {
     if group.slot.is_some() {
+        if group.access == Access::Read && read_keys(group, level, steps).await {
+            return;
+        }
         let level = match group.is_linearizable {
             true => Consistency::Linearizable,
             false => level,
@@ -83,6 +87,30 @@ async fn read_or_change(group: &Arc<Group>, level: Consistency, steps: &mut Step
         Access::Read if ask(group, read(), steps).await => {}
         _ => _ = ask(group, update::command(&group.key, group.clone()), steps).await,
     }
+}
+
+/// Ends a group on several keys with ordinary reads, which one owner of each can answer. Returns false if one has read only
+/// the stub of a collection.
+async fn read_keys(group: &Group, level: Consistency, steps: &mut Steps<'_>) -> bool {
+    let (fanout, mut asked) = (steps.fanout(), Vec::new());
+    group.keys(&mut |key, _| asked.push(fanout.ask(Command::new(key, Action::Get, level))));
+    joint_reads::run(level, steps).await;
+    let outcomes = Vec::from_iter(asked.into_iter().map(|it| steps.outcome(it)));
+    let mut items = Vec::with_capacity(outcomes.len());
+    for outcome in &outcomes {
+        items.push(match outcome {
+            Outcome::Found(found) if found.present().is_stub() => return false,
+            Outcome::Found(found) => Some(found.present()),
+            Outcome::Missing => None,
+            failed => {
+                group.end(group.settle(failed));
+                return true;
+            }
+        });
+    }
+    Transact::decide(group, &items, group.moment().now);
+    group.end(None);
+    true
 }
 
 /// Runs the `command` of a group on one key, and ends the group. Returns false if it has read only
@@ -119,6 +147,6 @@ async fn finish(group: &Group, failure: Option<Error>, steps: &mut Steps<'_>) {
 
 /// Answers a group that changes nothing.
 fn end_read(group: &Group, present: Option<Present<'_>>) {
-    let _ = group.decide(present, group.moment().now);
+    let _ = Decide::decide(group, present, group.moment().now);
     group.end(None);
 }

@@ -465,7 +465,12 @@ impl Exec {
         let mut watched = std::mem::take(&mut self.watched);
         let mut group = if self.span == Span::AllKeys {
             let mut group = Group::in_slot(grouped, watched, &common);
-            group.is_linearizable = group.has_several_keys() && group.is_in_one_slot();
+            // One on a single key may be of this kind only to share a commit.
+            if group.key_count() > 1 {
+                group.is_linearizable = group.is_in_one_slot();
+            } else if !group.has_effects() {
+                group.prefer_ordinary_reads();
+            }
             group
         } else {
             let watched = watched

@@ -96,7 +96,7 @@ pub struct Part {
 pub enum Access {
     /// The key cannot exist, and the commands only read or delete it.
     None,
-    /// One ordinary read serves all commands.
+    /// One ordinary read of each key serves all commands.
     Read,
     Change,
     /// A change that requires this version, or a missing key.

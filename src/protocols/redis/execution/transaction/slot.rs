@@ -306,7 +306,7 @@ impl Group {
         }
     }
 
-    fn key_count(&self) -> usize {
+    pub(super) fn key_count(&self) -> usize {
         self.slot.as_ref().map_or(0, |it| it.get().known.count())
     }
 
@@ -403,9 +403,11 @@ impl Group {
         Ok(fits)
     }
 
-    /// A group on one key may be of this kind only to share a commit.
-    pub(super) fn has_several_keys(&self) -> bool {
-        (self.slot.as_ref()).is_some_and(|it| it.get().known.keys.len() > STAND_IN + 2)
+    /// Has it run without a transaction if it only reads.
+    pub(super) fn prefer_ordinary_reads(&mut self) {
+        if self.only_reads() {
+            (self.access, self.is_counted) = (Access::Read, true);
+        }
     }
 
     pub(super) fn is_in_one_slot(&self) -> bool {
@@ -905,7 +907,11 @@ pub fn of_one(
                 group.parts.push(Part { request: 0, key: 0 });
                 group
             }
-            false => Group::in_slot(&[0], Vec::new(), &common),
+            false => {
+                let mut group = Group::in_slot(&[0], Vec::new(), &common);
+                group.prefer_ordinary_reads();
+                group
+            }
         };
         (Segment::of(&Arc::new(group)).reply_to_all(0..1, false, steps)).await;
     })
