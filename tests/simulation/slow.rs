@@ -1,6 +1,7 @@
 //! One owner that is slow or frozen delays no request through another node for long, and serves no old values after that. Times are simulated.
 
 use hypercache_data::cluster::message::{FORMAT, PeerOp};
+use hypercache_data::cluster::read_lease::READ_LEASE_MS;
 use hypercache_data::cluster::rng::Rng;
 use hypercache_data::commands::{Action, Consistency, LeaseAsk, Refresh};
 use hypercache_data::hash::KeyHash;
@@ -10,14 +11,14 @@ use crate::leases::Told;
 use crate::register::{Ask, Attempt, Came};
 use crate::scenarios::{SETTINGS, put, run};
 use crate::settle;
-use crate::world::{World, WorldSettings};
+use crate::world::{TICK_MS, World, WorldSettings};
 
 const KEYS: usize = 40;
 const SLOW: usize = 4;
 /// The node whose first choice for reads is [`SLOW`].
 const READER: usize = SLOW - 1;
-/// A writer waits out the read lease of a silent owner.
-const STALL_MS_MAX: u64 = 300;
+/// A writer gives an owner 60 ms, and waits out its read lease. It acts with its next tick.
+const STALL_MS_MAX: u64 = 60 + READ_LEASE_MS + TICK_MS;
 
 fn start() -> World {
     start_with_replicas(3)

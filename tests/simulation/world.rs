@@ -64,7 +64,7 @@ thread_local! {
 type Keys = Vec<Vec<u8>>;
 
 pub const EPOCH_MS: u64 = 1_800_000_000_000;
-const TICK_MS: u64 = 20;
+pub const TICK_MS: u64 = 20;
 pub const PEER_TIMEOUT_MS: u64 = 200;
 pub const ACK_WINDOW_MS: u64 = 400;
 pub const HEARTBEAT_MS: u64 = 100;

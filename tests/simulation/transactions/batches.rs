@@ -5,6 +5,7 @@
 use std::sync::{Arc, Mutex};
 
 use hypercache_data::clock::UnixMs;
+use hypercache_data::cluster::read_lease::READ_LEASE_MS;
 use hypercache_data::commands::change::{Made, Present};
 use hypercache_data::commands::route::{ContendedKeys, Route};
 use hypercache_data::commands::transaction::{Transact, Writes};
@@ -338,6 +339,11 @@ fn the_keys_of_a_batch_whose_coordinator_is_lost_are_free_within_half_a_second()
         (0..GROUP).for_each(|_| batchers.begin(world, 1, Kind::ReadOne));
         batchers.begin(world, 2, Kind::Delete);
         clients.wait(500);
+        let Batchers { open, history, .. } = clients.batchers();
+        let is_deletion = |&it: &usize| history[it].asked.kind == Kind::Delete;
+        assert!(open.iter().all(is_deletion), "seed {seed}");
+        // Like any write, it may also have to wait out the read lease of the frozen node.
+        clients.wait(READ_LEASE_MS);
         let batchers = clients.batchers();
         let left = (
             batchers.open.len(),
