@@ -15,6 +15,7 @@ use hypercache::clock::{UnixMs, Version};
 use hypercache::cluster::key_events::Choice;
 use hypercache::cluster::pubsub::{Census, Counts, Messages, Question};
 use hypercache::cluster::{Coordinator, NodeIx, View};
+use hypercache::commands::waypoints::Met;
 use hypercache::commands::{Batch, Fanout, NotCleared, ReplyTo, Schedule, Via};
 use hypercache::commit_order::Ticket;
 use hypercache::connected::{Query, Selected};
@@ -296,6 +297,15 @@ impl<F, C> JobService for Runner<'_, F, C> {
     fn run(&mut self, fanout: &mut Fanout, _: IfOverBudget) -> Boxed<'_, Via> {
         self.core.run_all(fanout);
         self.step(Via::Local)
+    }
+
+    /// A lone core is the source of all waypoints.
+    fn await_waypoints(&mut self, met: Vec<Met>, _: bool) -> Boxed<'_, ()> {
+        Box::pin(async move {
+            for waypoint in met.iter().filter_map(|it| it.waypoint.as_ref()) {
+                waypoint.passed().await;
+            }
+        })
     }
 
     fn list(&mut self, what: &scan::Request, _: Awaited) -> Boxed<'_, (Matches, Vec<String>)> {
