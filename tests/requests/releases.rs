@@ -21,13 +21,12 @@ const ROUNDS: usize = 24;
 /// Cores publish their counters within this time.
 const SETTLING: u64 = 300 * MILLISECOND;
 
-const COUNTERS: [&str; 8] = [
+/// Hits and misses are left out, because 0.12.0 counts them by another rule.
+const COUNTERS: [&str; 6] = [
     "requests_total",
     "command_requests_total",
     "command_errors_total",
     "command_refused_total",
-    "gets_total",
-    "hits_total",
     "sets_total",
     "removes_total",
 ];
@@ -145,18 +144,10 @@ fn play(seed: u64, program: &Path, pace: Option<Pace>, clock: &Clock) -> Checked
 
 fn counters(world: &mut World, pods: usize) -> Checked<[usize; COUNTERS.len()]> {
     world.pause(SETTLING);
-    let metrics: Vec<_> = (0..=pods)
+    let metrics: Vec<_> = (0..pods)
         .map(|pod| world.metrics(pod))
         .collect::<Checked<_>>()?;
-    // In a cluster, reads also count the values that owners send each other, which depends on timing. So the single node stands in.
-    let counting = |name| {
-        if matches!(name, "gets_total" | "hits_total") {
-            &metrics[pods..]
-        } else {
-            &metrics[..pods]
-        }
-    };
-    Ok(COUNTERS.map(|name| counting(name).iter().filter_map(|it| it.get(name)).sum()))
+    Ok(COUNTERS.map(|name| metrics.iter().filter_map(|it| it.get(name)).sum()))
 }
 
 /// How often each message has come.
