@@ -13,7 +13,7 @@ use crate::dice::Dice;
 use crate::kernel::{Clock, FileId, MILLISECOND};
 use crate::laws::serial::{self, Releases};
 use crate::shape::Shape;
-use crate::wire::{Protocol, Request};
+use crate::wire::{Protocol, Reply, Request};
 use crate::world::{Checked, World, address};
 
 const ROUNDS: usize = 24;
@@ -29,6 +29,12 @@ const COUNTERS: [&str; 6] = [
     "command_refused_total",
     "sets_total",
     "removes_total",
+];
+
+/// Parts of the errors for what the changelog says works now.
+const LIFTED: [&str; 2] = [
+    "a script may neither list keys",
+    "a script cannot copy to another database",
 ];
 
 struct Round {
@@ -52,6 +58,11 @@ pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Chec
             println!("seed {seed}: a wrong answer of the release is corrected");
             continue;
         }
+        let refuses = |it: &Reply| LIFTED.iter().any(|text| it.to_string().contains(text));
+        if old.clients[0].replies.iter().any(refuses) {
+            println!("seed {seed}: a refusal of the release is lifted");
+            continue;
+        }
         for (client, reference) in new.clients.iter().zip(&old.clients) {
             serial::compare(client, reference, Releases::Two)?;
             requests += client.replies.len();
@@ -68,7 +79,9 @@ pub fn compare(seed: u64, program: &Path, release: &Path, clock: &Clock) -> Chec
             .into_iter()
             .zip(new.counted.into_iter().zip(old.counted))
         {
-            if counted != expected {
+            // A transaction writes each of its keys once, and takes in more requests than in 0.12.0.
+            let may_be_less = matches!(name, "sets_total" | "removes_total");
+            if counted > expected || counted < expected && !may_be_less {
                 return Err(format!(
                     "{name} has grown by {counted}, and in the release by {expected}{}",
                     new.clients[0].history(10)
