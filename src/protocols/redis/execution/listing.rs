@@ -123,7 +123,8 @@ impl Listing {
         view: &View,
     ) -> Self {
         let config = cluster.config();
-        let one_in = (PARTITION_COUNT / config.cores.get()).div_ceil(PARTITIONS_SAMPLED);
+        // Under slot placement the low bits choose the owners, so an even step might meet only partitions of other nodes.
+        let one_in = (PARTITION_COUNT / config.cores.get()).div_ceil(PARTITIONS_SAMPLED) | 1;
         let own = config.core.partitions(config.cores, one_in);
         let own = own.filter(|&partition| view.owns(partition));
         let shard = cluster.local().shard();
